@@ -12,6 +12,7 @@ pub use crate::application::ServiceKind;
 use crate::{
     application::{BankAction, TAGS_MAX, Tag, Tags, operation},
     node::{ChangeRole, ClientAction, Clock, ModelClient, ModelReplica, Node, PermanentFault},
+    properties::{self, AVAILABILITY, CAUSAL_HISTORIES, PROPERTIES, Property, QUORUM_PROGRESS},
     reconfiguration::{Changes, ConfigurationChange},
     view::Constants,
 };
@@ -318,11 +319,30 @@ impl Model {
     /// expected to find the bug, because they would end the search before its consequences show.
     pub fn for_seeded_bug(&self, seeded_bug: &SeededBug) -> Model {
         let step_properties = match seeded_bug.expected {
-            Expected::Killed { by, .. } => crate::properties::is_step_property(by),
+            Expected::Killed { by, .. } => properties::is_step_property(by),
             Expected::Equivalent(_) => false,
         };
         // A seeded bug should be found where it occurs, and not at the end of a run.
         Model { step_properties, final_invariants: false, ..self.clone() }
+    }
+
+    /// Returns whether a search of this model judges the property. If not, it means nothing that the search
+    /// finds no violation.
+    pub fn judges(&self, property_name: &str) -> bool {
+        if properties::is_step_property(property_name) && !self.step_properties {
+            return false;
+        }
+
+        match property_name {
+            CAUSAL_HISTORIES if !self.histories => false,
+            QUORUM_PROGRESS if self.outage.is_empty() => false,
+            // The property sees a reply before the model holds it back for replication.
+            AVAILABILITY if self.ack_replicas > 1 => false,
+            _ => {
+                let row = PROPERTIES.iter().find(|property| property.name == property_name);
+                !row.is_some_and(Property::needs_connected_replicas) || self.constants().connected
+            }
+        }
     }
 
     /// Returns the tier of the model.

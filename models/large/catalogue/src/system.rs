@@ -19,7 +19,7 @@ use crate::{
         Header, LifeStage, MembershipEvent, ModelClient, ModelClientState, ModelReplica,
         ModelReplicaState, Node, NodeState, Outgoing,
     },
-    properties::{Kind, PROPERTIES, Property, QUORUM_PROGRESS, Scope},
+    properties::{Kind, PROPERTIES, Property, Scope},
     view::{Constants, View},
 };
 use chinwag_models::seeded_bugs::Variant;
@@ -144,9 +144,8 @@ impl System {
         let view = View::new(&self.constants, nodes.iter().copied());
         let mut verdict = Evaluation::NOTHING;
         let is_checked = |property: &Property| {
-            let needs_all = matches!(property.scope, Scope::Idle | Scope::End);
             scope.contains(&property.scope)
-                && (self.constants.connected || !needs_all || property.name == QUORUM_PROGRESS)
+                && (self.constants.connected || !property.needs_connected_replicas())
         };
 
         for (property, bit) in PROPERTIES.iter().zip(property_bits()).filter(|(p, _)| is_checked(p))

@@ -6,7 +6,7 @@ use crate::{
     cli::{Cli, lookup},
     output::{
         console::{Console, Style, count, plural, seconds},
-        summary::Conclusion,
+        summary::{self, Conclusion},
     },
     runner::{self, Panicked, SearchLimits, SearchRunner},
 };
@@ -38,11 +38,14 @@ pub fn verify(
 
     let is_small =
         |model: &Model| model.family() != Family::Pairs && model.expected_size.0 <= STATES_MAX;
-    console.print_line(&console.style(Style::Bold, &row("model", "unique", "verdict")));
-    let mut exits = Vec::new();
     let chosen: Vec<_> =
         models.iter().copied().filter(|model| !cli.models.is_empty() || is_small(model)).collect();
+    if chosen.is_empty() {
+        return Err(CliError("this shard has no small model to verify: use fewer shards".into()));
+    }
 
+    console.print_line(&console.style(Style::Bold, &row("model", "unique", "verdict")));
+    let mut exits = Vec::new();
     let search = |runner: &SearchRunner, model: &&Model| {
         // Turn off two options that would make the results differ. With `eager`, our checker delivers some
         // messages immediately, and skips intermediate states that stateright counts. With
@@ -74,8 +77,8 @@ pub fn verify(
     let agreed = exits.iter().filter(|exit| **exit == Exit::Passed).count();
     let text = format!(
         "In {agreed} of {}, stateright found the same number of states, the same violations and the \
-         same reachability results as chinwag's model checker ({}). It judged every property, also liveness. \
-         Where consensus messages arrive immediately, the numbers of states are not compared.",
+         same reachability results as chinwag's model checker ({}). It judged the same properties, also \
+         liveness. Where consensus messages arrive immediately, the numbers of states are not compared.",
         plural(exits.len(), "model"),
         seconds(runner.seconds())
     );
@@ -88,6 +91,7 @@ pub fn verify(
             count(STATES_MAX)
         ));
     }
+    paragraphs.extend(cli.shard.and_then(summary::other_shards));
 
     console.print_line("");
     Conclusion::new(exit, paragraphs).print(console);

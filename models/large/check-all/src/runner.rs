@@ -223,7 +223,7 @@ impl SearchRunner {
             found => found,
         };
 
-        let name = format!("looking for the shortest way to: {}", property.name);
+        let name = format!("looking for a run to: {}", property.name);
         let _line = ProgressLine::begin(&name, self.quiet);
         catch_panic(|| match path() {
             Ok(Some(trace)) => PathResult::Found(trace),

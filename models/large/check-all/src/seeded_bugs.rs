@@ -1,7 +1,8 @@
 //! Tests the properties themselves, by checking that they find deliberate bugs in the protocol.
 //!
 //! Each seeded bug names a model and the property that must fail there. A few changes are declared harmless
-//! instead, and must *survive*: no property may fail in any small model.
+//! instead, and must *survive*: no property may fail in any small model. The properties of single steps
+//! are off for them, because those describe what the unchanged handlers do.
 //!
 //! The bugs and these expectations are listed in [`SEEDED_BUGS`].
 
@@ -30,7 +31,7 @@ use std::time::Instant;
 pub struct SeededBugResult {
     /// The seeded bug.
     pub seeded_bug: &'static SeededBug,
-    /// The name of the searched model, or "every model" for a harmless change.
+    /// The name of the searched model, or "small models" for a harmless change.
     pub model: &'static str,
     /// The property that should find the bug, or `None` if it should survive.
     pub expected_property: Option<&'static str>,
@@ -38,7 +39,7 @@ pub struct SeededBugResult {
     pub violations: Vec<(&'static str, usize)>,
     /// The difference from the expected result.
     pub problem: Option<String>,
-    /// True if the search ran out of time or memory, or was interrupted.
+    /// True if the search met a limit before it had a result, or was interrupted.
     pub is_cut_off: bool,
     /// The number of distinct states, summed over the searched models.
     pub states: u64,
@@ -175,12 +176,17 @@ pub fn check_one(name: &str, common: &CommonArgs, console: &Console) -> CommandR
     let seeded_bug = lookup::seeded_bug(name)?;
     match seeded_bug.expected {
         Expected::Killed { model, by } => {
-            let shown = show::show(model, Some(by), Some(seeded_bug.name), common, console)?;
-            Ok(match shown {
+            let (shown, run) =
+                show::find_and_draw(model, Some(by), Some(seeded_bug.name), common, console)?;
+            let exit = match shown {
                 Exit::Violation => Exit::Passed, // The bug is expected to be found.
                 Exit::Passed => Exit::Violation,
                 other => other,
-            })
+            };
+            if let Some(run) = run {
+                json::write(common, || json::show_result(&run, exit))?;
+            }
+            Ok(exit)
         }
         Expected::Equivalent(argument) => {
             let runner = SearchRunner::new(common);
@@ -192,7 +198,7 @@ pub fn check_one(name: &str, common: &CommonArgs, console: &Console) -> CommandR
             let found = format!("{} states in {}", count(result.states), seconds(result.seconds));
             let (style, text) = match (&result.problem, result.is_cut_off) {
                 (Some(problem), _) => (Style::Bad, problem.as_str()),
-                (None, true) => (Style::Warn, "CUT OFF before it was studied in every model"),
+                (None, true) => (Style::Warn, "CUT OFF before it was studied in every small model"),
                 (None, false) => (Style::Good, "survives, as expected"),
             };
             console.print_line(&format!(
@@ -213,7 +219,7 @@ fn run_seeded_bug(
     let started = Instant::now();
     let blank = SeededBugResult {
         seeded_bug,
-        model: "every model",
+        model: "small models",
         expected_property: None,
         violations: Vec::new(),
         problem: None,
@@ -296,6 +302,8 @@ fn expect_survival(runner: &SearchRunner, mut result: SeededBugResult) -> Seeded
                         format!("DIES by \"{property_name}\" in {}, {depth} steps", model.name);
                     return SeededBugResult { problem: Some(problem), ..result };
                 }
+                // A change that makes a small model exceed the limit on states is not known to be harmless.
+                result.is_cut_off |= !report.is_exhaustive();
                 if result.is_cut_off {
                     return result;
                 }

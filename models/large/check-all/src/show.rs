@@ -1,8 +1,10 @@
-//! `check-all show`: draws the shortest run that violates a property or satisfies a reachability check.
+//! `check-all show`: draws a run that violates a property or satisfies a reachability check.
+//!
+//! The run has as few steps as possible before the last fault. What follows it is not minimal.
 
 use crate::{
     COMMAND, CliError, CommandResult, Exit,
-    cli::{CommonArgs, lookup},
+    cli::{CommonArgs, custom_model, lookup},
     counterexample::{self, RunContext},
     output::{
         console::{Console, Style},
@@ -17,7 +19,7 @@ use chinwag_model_catalogue::{
     system::System,
 };
 use chinwag_models::seeded_bugs::SeededBug;
-use std::path::PathBuf;
+use std::{env, path::PathBuf};
 
 /// A run that is ready to be drawn or exported.
 #[derive(Debug)]
@@ -71,6 +73,12 @@ fn replay_command(
     seeded_bug: Option<&SeededBug>,
     property: &PropertyInfo,
 ) -> String {
+    // `show` knows only the models of the catalogue.
+    if model.name == custom_model::NAME {
+        let arguments = env::args_os().skip(1).map(|word| shell_quote(&word.to_string_lossy()));
+        return format!("{COMMAND} {}", arguments.collect::<Vec<_>>().join(" "));
+    }
+
     let mut command = format!("{COMMAND} show {} {}", model.name, shell_quote(property.name));
     if let Some(seeded_bug) = seeded_bug {
         command += &format!(" --seeded-bug {}", shell_quote(seeded_bug.name));
@@ -95,7 +103,7 @@ fn slug(text: &str) -> String {
     text.split('-').filter(|part| !part.is_empty()).collect::<Vec<_>>().join("-")
 }
 
-/// Finds and explains the shortest run that violates `property`, or satisfies it if it is a reachability
+/// Finds and explains a run that violates `property`, or satisfies it if it is a reachability
 /// check. Panics if the search panics.
 pub fn counterexample(
     runner: &SearchRunner,
@@ -120,6 +128,21 @@ pub fn show(
     common: &CommonArgs,
     console: &Console,
 ) -> CommandResult {
+    let (exit, run) = find_and_draw(model, property_name, seeded_bug, common, console)?;
+    if let Some(run) = run {
+        json::write(common, || json::show_result(&run, exit))?;
+    }
+    Ok(exit)
+}
+
+/// Does the work of [`show`], except for writing JSON. Returns the exit code, and the run if there is one.
+pub fn find_and_draw(
+    model: &str,
+    property_name: Option<&str>,
+    seeded_bug: Option<&str>,
+    common: &CommonArgs,
+    console: &Console,
+) -> Result<(Exit, Option<Run>), CliError> {
     let model = lookup::model(model)?;
     let seeded_bug = lookup::optional_seeded_bug(seeded_bug)?;
     let runner = SearchRunner::new(common);
@@ -137,10 +160,13 @@ pub fn show(
     let property = match property {
         PathResult::Found(property) => property,
         PathResult::None => {
-            console.print_line(&format!("Nothing is violated in model {}.", model.name));
-            return Ok(Exit::Passed);
+            console
+                .print_line(&format!("No property that model {} judges is violated.", model.name));
+            return Ok((Exit::Passed, None));
         }
-        PathResult::CutOff(end) => return Ok(report_cut_off(console, "nothing was violated", end)),
+        PathResult::CutOff(end) => {
+            return Ok((report_cut_off(console, "nothing was violated", end), None));
+        }
     };
 
     let verb = match property.expectation {
@@ -149,24 +175,29 @@ pub fn show(
     };
     let shown = match counterexample(&runner, &tables, seeded_bug, &property)? {
         PathResult::Found(shown) => shown,
+        PathResult::None if !tables.system().model.judges(property.name) => {
+            let with_bug = if seeded_bug.is_some() { " with this seeded bug" } else { "" };
+            return Err(CliError(format!(
+                "model {}{with_bug} does not fully judge \"{}\": choose another model or property",
+                model.name, property.name
+            )));
+        }
         PathResult::None => {
             console.print_line(&format!(
                 "\"{}\" is never {verb} in model {}.",
                 property.name, model.name
             ));
-            return Ok(Exit::Passed);
+            return Ok((Exit::Passed, None));
         }
         PathResult::CutOff(end) => {
             let so_far = format!("\"{}\" was not {verb}", property.name);
-            return Ok(report_cut_off(console, &so_far, end));
+            return Ok((report_cut_off(console, &so_far, end), None));
         }
     };
 
     let (run, written) = shown.write(common)?;
     print_run(console, &run, &written);
-    let exit = exit_code(&run, model, &property);
-    json::write(common, || json::show_result(&run, exit))?;
-    Ok(exit)
+    Ok((exit_code(&run, model, &property), Some(run)))
 }
 
 /// Reports that the search reached a bound before it had a result.

@@ -72,6 +72,9 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
     let shard = cli.shard.unwrap_or(Shard::ALL);
     let models = (0..).zip(selected).filter(|(index, _)| shard.contains(*index));
     let models: Vec<_> = models.map(|(_, model)| model).collect();
+    if models.is_empty() {
+        return Err(CliError(format!("--shard {shard} has no model to verify: use fewer shards")));
+    }
     if cli.engine == Some(Engine::Stateright) {
         return cross_check::verify(&models, seeded_bug, &runner, cli, console);
     }
@@ -126,12 +129,13 @@ pub fn verify(cli: &Cli, console: &Console) -> CommandResult {
         if cli.tier() == Some(Tier::Default) && shard == Shard::ALL && seeded_bug.is_none() {
             verdict.paragraphs.extend(summary::not_exercised(&all));
         }
-        if is_brief {
-            verdict.paragraphs.push(summary::brief_limits(&all));
+        if let Some(tier) = cli.tier().filter(|_| is_brief) {
+            verdict.paragraphs.push(summary::brief_limits(&all, tier));
         } else {
             verdict.paragraphs.extend(summary::further_bounds(&all));
             verdict.paragraphs.extend(cli.tier().and_then(summary::left_out));
         }
+        verdict.paragraphs.extend(summary::other_shards(shard));
     }
 
     summary::print_summary(console, &runner, &all, &vacuous, cli, is_brief, &verdict);
@@ -203,16 +207,24 @@ fn unseen<'a>(witnesses: &'a [&str], report: &'a Report) -> impl Iterator<Item =
     unseen.map(|name| format!("NOT REACHED, although expected: {name}"))
 }
 
-/// Returns a message for each violation that the model does not expect.
+/// Returns a message for each violation that the model does not expect, and for an expected one that a
+/// complete search did not find.
 pub fn violations(model: &Model, report: &Report) -> Vec<String> {
     let refutes = expected_violation(model);
     let unexpected = report.violations().filter(|found| Some(found.property.name) != refutes);
     let line = |found: &Finding| {
-        let length = summary::describe_length(model, found.depth.unwrap_or_default());
-        let length = length.map_or_else(String::new, |steps| format!(" ({steps})"));
-        format!("VIOLATED: {}{length}", found.property.name)
+        // The depth is not the length of the run, which can continue after the last fault.
+        format!("VIOLATED: {} (at depth {})", found.property.name, found.depth.unwrap_or_default())
     };
-    unexpected.map(line).collect()
+    let mut lines: Vec<_> = unexpected.map(line).collect();
+
+    if let Some(property_name) = refutes
+        && report.is_exhaustive()
+        && report.violations().all(|found| found.property.name != property_name)
+    {
+        lines.push(format!("NOT VIOLATED, although expected: {property_name}"));
+    }
+    lines
 }
 
 /// Returns the property that the model is expected to violate, if any.
@@ -226,7 +238,12 @@ fn expected_violation(model: &Model) -> Option<&'static str> {
 /// Returns a message for each difference between the report and what the catalogue expects.
 fn find_problems(model: &Model, report: &Report) -> Vec<String> {
     let mut problems = violations(model, report);
-    let refutes = expected_violation(model);
+    if model.eager && !model.may_be_eager() {
+        problems.push(
+            "the reduction `eager` can hide violations in a model that sends a request twice: turn it off"
+                .to_owned(),
+        );
+    }
     if report.end == SearchEnd::States && model.states_max.is_some() {
         problems.push(
             "NOT EXHAUSTIVE, although expected: the pair has more states than before. If this is intended, \
@@ -238,11 +255,6 @@ fn find_problems(model: &Model, report: &Report) -> Vec<String> {
         return problems; // Witnesses and counts need a complete search.
     }
 
-    if let Some(property_name) =
-        refutes.filter(|s| report.violations().all(|f| f.property.name != *s))
-    {
-        problems.push(format!("NOT VIOLATED, although expected: {property_name}"));
-    }
     problems.extend(unseen(required_witnesses(model.name), report));
 
     // A model with `instant_consensus` deliberately skips other orders of the consensus messages.
@@ -271,7 +283,7 @@ fn no_path_message(model: &Model, found: &Finding, end: SearchEnd) -> String {
     let property = show::shell_quote(found.property.name);
     let bound = table::describe_limit(end);
     format!(
-        "no shortest counterexample was found ({bound}); `check-all show {name} {property}` searches for it"
+        "no counterexample was found ({bound}); `check-all show {name} {property}` searches for it"
     )
 }
 
@@ -405,5 +417,35 @@ mod tests {
             [verified("two-clients", &Options { states_max: Some(10), ..Options::default() })];
 
         assert_eq!(overall_exit(&all, &Vacuous::find(&all)), Exit::CutOff);
+    }
+
+    #[test]
+    fn missing_counterexample_is_reported_with_every_engine() {
+        let result = verified("monotonic-reads", &Options::default());
+        let expected = ExpectedVerdict::Violated("monotonic reads");
+        let model = Model { expected, ..result.model.clone() };
+
+        let found = violations(&model, &result.report.expect("it was searched"));
+
+        assert_eq!(found, ["NOT VIOLATED, although expected: monotonic reads"]);
+    }
+
+    #[test]
+    fn eager_replies_with_retries_are_refused() {
+        let result = verified("monotonic-reads", &Options::default());
+        let model = Model { eager: true, retries: 1, ..result.model.clone() };
+
+        let problems = find_problems(&model, &result.report.expect("it was searched"));
+
+        assert!(problems.concat().contains("can hide violations"), "{problems:?}");
+    }
+
+    #[test]
+    fn property_that_no_model_judges_is_untested() {
+        let all = [verified("two-clients", &Options { liveness: true, ..Options::default() })];
+
+        let Vacuous { untested, .. } = Vacuous::find(&all);
+
+        assert!(untested.contains(&"client histories are causally consistent"), "{untested:?}");
     }
 }

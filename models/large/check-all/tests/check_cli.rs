@@ -134,6 +134,66 @@ fn stateright_agrees_on_a_model_with_prompt_votes() {
 }
 
 #[test]
+fn shard_without_models_does_not_pass() {
+    for engine in ["chinwag", "stateright"] {
+        assert_exit(&check(&["--engine", engine, "--model", "bank", "--shard", "2/2"]), 2);
+    }
+}
+
+/// Returns the output of a successful run without its line breaks.
+fn words_of(args: &[&str]) -> String {
+    let output = check(args);
+    assert_exit(&output, 0);
+    stdout(&output).split_whitespace().collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn shard_says_that_it_is_a_share() {
+    let words = words_of(&["--model", "monotonic-reads", "--model", "bank", "--shard", "1/2"]);
+
+    assert!(words.contains("only shard 1/2"), "{words}");
+}
+
+#[test]
+fn verdict_names_the_properties_that_were_not_judged() {
+    for (feature, property) in [
+        ("held-replies", "an isolated replica still serves clients"),
+        ("old-copy", "every query is eventually answered"),
+    ] {
+        let words = words_of(&["--with", feature]);
+
+        let (_, unjudged) = words.split_once("Not judged").unwrap_or_default();
+        assert!(unjudged.contains(property), "{words}");
+    }
+}
+
+#[test]
+fn verdict_says_if_step_properties_were_off() {
+    let words = words_of(&["--model", "monotonic-reads", "--seeded-bug", "answers from the log"]);
+
+    assert!(words.contains("single steps were off"), "{words}");
+}
+
+#[test]
+fn show_refuses_a_property_that_is_not_judged() {
+    let step_property = "each request gets the correct reply";
+    for args in [
+        &["show", "monotonic-reads", "client histories are causally consistent"][..],
+        &["show", "monotonic-reads", step_property, "--seeded-bug", SEEDED_BUG],
+    ] {
+        assert_exit(&check(args), 2);
+    }
+}
+
+#[test]
+fn counterexample_of_a_custom_model_can_be_replayed() {
+    let output = check(&["--requests", "uq", "--seeded-bug", SEEDED_BUG]);
+
+    let command = "-- --requests uq --seeded-bug 'answers too early'";
+    assert!(stdout(&output).contains(command), "{}", stdout(&output));
+}
+
+#[test]
 fn timed_out_search_is_not_called_exhaustive() {
     let output = check(&["--model", "two-clients", "--timeout", "0"]);
 
@@ -265,6 +325,7 @@ fn json_on_stdout_is_not_mixed_with_text() {
         (&["--model", "monotonic-reads", "--json", "-"][..], "verify"),
         (&["show", "bank-naive", "--json", "-"], "show"),
         (&["show", "monotonic-reads", "--json=-"], "show"),
+        (&["seeded-bugs", SEEDED_BUG, "--json", "-"], "show"),
     ] {
         let output = check(args);
         let report: Value = serde_json::from_str(&stdout(&output)).expect("only JSON is there");

@@ -31,6 +31,9 @@ pub use premises::{PREMISES, Premise, premise_of};
 use crate::view::View;
 
 /// The part of a state that a property needs.
+///
+/// The predicate's [`View`] contains no other nodes. For example, "no three replicas have different values"
+/// is trivially true of each pair, so you can state it only with `Idle` or `End`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// Each node by itself.
@@ -64,6 +67,13 @@ pub struct Property {
     pub scope: Scope,
     /// The predicate.
     pub holds: fn(&View<'_>) -> bool,
+}
+
+impl Property {
+    /// Returns whether the property is judged only in models whose replicas can all reach each other.
+    pub fn needs_connected_replicas(&self) -> bool {
+        matches!(self.scope, Scope::Idle | Scope::End) && self.name != QUORUM_PROGRESS
+    }
 }
 
 macro_rules! properties {
@@ -237,6 +247,12 @@ pub const TERMINATION: Invariant = Invariant { name: "gossip terminates" };
 
 /// The property of final states that is checked even if some replicas cannot reach each other.
 pub const QUORUM_PROGRESS: &str = "a quorum makes progress while a minority stays down";
+
+/// The property that is judged only in models whose clients keep histories.
+pub const CAUSAL_HISTORIES: &str = "client histories are causally consistent";
+
+/// The property that a replica replies without waiting for its peers.
+pub const AVAILABILITY: &str = "an isolated replica still serves clients";
 
 /// A property that must always hold, identified by its name.
 #[derive(Clone, Copy, Debug)]

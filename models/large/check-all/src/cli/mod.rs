@@ -167,7 +167,7 @@ pub enum Command {
             conflicts_with = "name")]
         states_max: u64,
     },
-    /// Show the shortest run to a violation or to a reachability check
+    /// Show a run to a violation or to a reachability check
     #[command(allow_negative_numbers = true)]
     Show {
         /// The model

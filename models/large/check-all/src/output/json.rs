@@ -73,6 +73,7 @@ pub fn verify_result(runner: &SearchRunner, results: &[ModelResult], exit: Exit)
         "peak_bytes": reports().map(|report| report.peak_rss).max(),
         "collision_probability": reports().map(|report| report.collision_probability).sum::<f64>(),
         "models": results.iter().map(model).collect::<Vec<_>>(),
+        "not_judged": summary::not_judged(results),
         "witnesses": witnesses.collect::<Vec<_>>(),
     })
 }

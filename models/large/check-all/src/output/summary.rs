@@ -20,7 +20,8 @@ use crate::{
 use chinwag_model_catalogue::{
     model::{ExpectedVerdict, Model, Tier},
     model_checker::{Expectation, Report},
-    properties::{Kind, PROPERTIES},
+    properties::{self, Kind, PROPERTIES},
+    shard::Shard,
 };
 use chinwag_models::seeded_bugs::SeededBug;
 
@@ -70,13 +71,20 @@ fn unseen_anywhere(results: &[ModelResult]) -> Vec<&'static str> {
 }
 
 fn untested_anywhere(results: &[ModelResult]) -> Vec<&'static str> {
-    let reports = || results.iter().filter_map(|result| result.report.as_ref());
     let tested = |invariant: &str| {
+        let judging = results.iter().filter(|result| result.model.judges(invariant));
+        let reports = judging.filter_map(|result| result.report.as_ref());
         let was_checked = |r: &&Report| r.finding(invariant).is_some_and(|found| found.checked);
-        reports().filter(was_checked).any(|report| vacuity::is_premise_met(report, invariant))
+        reports.filter(was_checked).any(|report| vacuity::is_premise_met(report, invariant))
     };
     let invariants = PROPERTIES.iter().filter(|p| p.kind == Kind::Always).map(|p| p.name);
     invariants.filter(|invariant| !tested(invariant)).collect()
+}
+
+/// Returns the invariants that none of these models judges.
+pub fn not_judged(results: &[ModelResult]) -> Vec<&'static str> {
+    let names = properties::invariants().map(|invariant| invariant.name);
+    names.filter(|name| !results.iter().any(|result| result.model.judges(name))).collect()
 }
 
 /// Prints the summary.
@@ -178,10 +186,9 @@ fn print_totals(console: &Console, runner: &SearchRunner, results: &[ModelResult
     let models = plural(reports().count(), "model");
     let tested = match untested_anywhere(results).len() {
         0 => format!("{property_count}, in {models}, each one tested"),
-        untested_count => format!(
-            "{property_count}, in {models}. For {untested_count} of them, the tested situation \
-             never occurs there"
-        ),
+        untested_count => {
+            format!("{property_count}, in {models}. Not tested there: {untested_count} of them")
+        }
     };
     print_field("Properties", tested);
     print_field(
@@ -212,7 +219,8 @@ impl Conclusion {
         let (style, head) = match exit {
             Exit::Passed => (Style::Good, "PASSED."),
             Exit::CutOff => (Style::Warn, "CUT OFF."),
-            Exit::Violation | Exit::Internal | Exit::Usage => (Style::Bad, "FAILED."),
+            Exit::Internal => (Style::Bad, "UNKNOWN."),
+            Exit::Violation | Exit::Usage => (Style::Bad, "FAILED."),
         };
         Self { style, head, paragraphs }
     }
@@ -234,7 +242,7 @@ pub fn verdict(
     exit: Exit,
 ) -> Conclusion {
     let paragraphs = match exit {
-        Exit::Passed => vec![describe_success(results)],
+        Exit::Passed => describe_success(results, seeded_bug),
         Exit::CutOff => vec![describe_cut_off(results)],
         Exit::Violation | Exit::Internal | Exit::Usage => describe_failure(results, vacuous),
     };
@@ -302,7 +310,7 @@ fn describe_failure(results: &[ModelResult], vacuous: &Vacuous) -> Vec<String> {
     paragraphs
 }
 
-fn describe_success(results: &[ModelResult]) -> String {
+fn describe_success(results: &[ModelResult], seeded_bug: Option<&SeededBug>) -> Vec<String> {
     let refuted =
         results.iter().filter(|result| result.model.expected != ExpectedVerdict::Holds).count();
     let held = results.len() - refuted;
@@ -310,18 +318,43 @@ fn describe_success(results: &[ModelResult]) -> String {
     let mut sentences = Vec::new();
     if held > 0 {
         let models = plural(held, "model");
-        sentences.push(format!("Every property holds in every reachable state of {models}."));
+        sentences.push(format!(
+            "In {models}, every property that the model judges holds in every reachable state."
+        ));
     }
     if refuted > 0 {
         let models = plural(refuted, "model");
         sentences.push(format!("The expected counterexample was found in {models}."));
     }
+    if results.iter().any(|result| result.model.constants().connected) {
+        sentences.push(
+            "Where the replicas can all reach each other, they also converged in one fault-free run from \
+             every state."
+                .to_owned(),
+        );
+    }
     sentences.push(
-        "From every state, we also stopped injecting faults and checked that connected replicas converge. \
-         Requests, retries and crashes are few, so this says nothing about larger clusters or more requests."
+        "Requests, retries and crashes are few, so this says nothing about larger clusters or more requests."
             .to_owned(),
     );
-    sentences.join(" ")
+
+    let mut paragraphs = vec![sentences.join(" ")];
+    let not_judged = not_judged(results);
+    if !not_judged.is_empty() {
+        paragraphs.push(format!("Not judged in any of these models: {}.", not_judged.join("; ")));
+    }
+    if let Some(seeded_bug) = seeded_bug
+        && results.iter().any(|result| !result.model.for_seeded_bug(seeded_bug).step_properties)
+    {
+        paragraphs
+            .push("With this seeded bug, the properties of single steps were off.".to_owned());
+    }
+    paragraphs
+}
+
+/// Says that other shards have further models, if that is so.
+pub fn other_shards(shard: Shard) -> Option<String> {
+    (shard != Shard::ALL).then(|| format!("This is only shard {shard} of the selected models."))
 }
 
 /// Names the bounds that only some of these models have.
@@ -336,13 +369,13 @@ pub fn further_bounds(results: &[ModelResult]) -> Option<String> {
 }
 
 /// Says in one sentence what [`further_bounds`] and [`left_out`] list.
-pub fn brief_limits(results: &[ModelResult]) -> String {
+pub fn brief_limits(results: &[ModelResult], tier: Tier) -> String {
     let is_bounded =
         |result: &&ModelResult| FURTHER_BOUNDS.iter().any(|bound| (bound.applies)(result.model));
     format!(
         "{} of the models have further bounds, and {} larger ones are left out: --verbose names them.",
         results.iter().filter(is_bounded).count(),
-        lookup::models().count() - results.len()
+        lookup::models().filter(|model| model.tier() > tier).count()
     )
 }
 
@@ -352,7 +385,7 @@ struct Bound {
     words: &'static str,
 }
 
-const FURTHER_BOUNDS: [Bound; 7] = [
+const FURTHER_BOUNDS: [Bound; 8] = [
     Bound { applies: |model| !model.pulls, words: "replicas do not pull, unlike servers" },
     Bound {
         applies: |model| !model.has_relays(),
@@ -361,6 +394,10 @@ const FURTHER_BOUNDS: [Bound; 7] = [
     Bound {
         applies: |model| !model.constants().connected,
         words: "a replica stays cut off or down, so convergence is not judged",
+    },
+    Bound {
+        applies: |model| !model.judges(properties::AVAILABILITY),
+        words: "replies wait for other replicas, so availability is not judged",
     },
     Bound {
         applies: |model| model.late_gossip,
@@ -403,4 +440,14 @@ pub fn left_out(tier: Tier) -> Option<String> {
     }
     parts.push(format!("the {} largest models (--all)", number(Tier::All)));
     Some(format!("Left out: {}.", parts.join(" and ")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn search_that_panicked_has_no_verdict() {
+        assert_eq!(Conclusion::new(Exit::Internal, Vec::new()).head, "UNKNOWN.");
+    }
 }

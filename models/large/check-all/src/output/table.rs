@@ -130,7 +130,7 @@ pub fn print_model(console: &Console, result: &ModelResult) {
         && let Some(depth) = report.finding(property_name).and_then(|found| found.depth)
     {
         let how =
-            format!("    refutes \"{property_name}\" in {depth} steps: check-all show {name}");
+            format!("    refutes \"{property_name}\" at depth {depth}: check-all show {name}");
         console.print_line(&console.style(Style::Dim, &how));
     }
 }
