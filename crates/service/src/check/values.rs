@@ -57,8 +57,8 @@ const THOROUGH_RECORDS_MAX: u32 = 3;
 /// Maximum number of sets that get the slow tests in one exhaustive search.
 const THOROUGH_NODES_MAX: u64 = 10_000;
 
-/// For this many thoroughly tested sets, even equal values are audited, because `==` can ignore a stored
-/// field. Unequal values are always audited.
+/// For this many thoroughly tested sets, even equal values are audited, because [`Service::comparable`] can
+/// depend on more than the stored data, such as the order in a `HashMap`. Unequal values are always audited.
 const AUDITED_NODES_MAX: u64 = 300;
 
 /// In a random history, one step in this many gets the slow tests, which cost more than all others together.
@@ -150,6 +150,8 @@ pub struct ReachedValue {
     pub path: Path,
     /// The updates that were reported as settled.
     settled: Option<Timestamp>,
+    /// A cache of the encoding of `value`, or `None` if it cannot be encoded.
+    bytes: OnceCell<Option<Vec<u8>>>,
 }
 
 impl ReachedValue {
@@ -166,7 +168,18 @@ impl ReachedValue {
             (None, _) => true,
             (Some(own), other) => other.as_ref().is_some_and(|other| other.covers(own)),
         };
-        is_less_settled && is_same(&self.value, &other.value)
+        is_less_settled && self.has_same_data(other)
+    }
+
+    /// Returns whether two values are equal and are stored alike. The service's `==` alone is not enough,
+    /// because it can ignore a field, and the search would then drop a value that behaves differently.
+    fn has_same_data(&self, other: &Self) -> bool {
+        is_same(&self.value, &other.value) && self.bytes() == other.bytes()
+    }
+
+    fn bytes(&self) -> Option<&[u8]> {
+        let encode = || encoding::encode_sorted::<ErasedService, _>(&self.value).ok();
+        self.bytes.get_or_init(|| watch(&self.path, "serialize", encode)).as_deref()
     }
 }
 
@@ -369,7 +382,12 @@ impl Values {
         let start = |form| {
             let value = watch(&path, "default", || self.subject.initial_value(form))
                 .map_err(|reason| self.failure(&path, reason))?;
-            Ok::<_, Failure>(ReachedValue { value, path: path.clone(), settled: None })
+            Ok::<_, Failure>(ReachedValue {
+                value,
+                path: path.clone(),
+                settled: None,
+                bytes: OnceCell::new(),
+            })
         };
 
         if self.subject.migration.is_some() {
@@ -430,11 +448,12 @@ impl Values {
         let value =
             watch(&path, event.method(), || self.subject.value_after(&reached.value, &event, form));
         let value = value.map_err(|reason| self.failure(&path, reason))?;
-        Ok(ReachedValue { value, path, settled })
+        Ok(ReachedValue { value, path, settled, bytes: OnceCell::new() })
     }
 
     /// Compares a value with the others of its set. If it is new, checks its properties and adds it to the
-    /// node. With `is_thorough`, even an equal value is queried, because `==` can ignore a field.
+    /// node. With `is_thorough`, even an equal value is queried and checked, because it can differ in a field
+    /// that is neither stored nor compared.
     fn add_value(
         &mut self,
         node: &mut Node,
@@ -538,7 +557,7 @@ impl Values {
             for index in 0..node.values.len() {
                 let before = &node.values[index];
                 let settled = self.after(before, Event::Settle(ts.clone()), OpForm::Original)?;
-                if !is_same(&settled.value, &before.value) {
+                if !settled.has_same_data(before) {
                     self.settles = true;
                     self.add_value(node, settled, /* is_thorough */ false)?;
                 }
