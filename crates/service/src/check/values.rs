@@ -207,8 +207,8 @@ impl Values {
         self.recent.clear();
     }
 
-    /// Checks the values after a history and after its causally closed subsets. If the history is complete,
-    /// also checks the `finally` properties and the reference implementation.
+    /// Checks the values after a history and after its causally closed subsets, and compares the answers with the
+    /// reference implementation. If the history is complete, also checks the `finally` properties.
     pub fn check(&mut self, history: &History, is_complete: bool) -> Result<(), Failure> {
         if self.nodes.len() > NODES_MAX {
             self.nodes.clear();
@@ -218,14 +218,18 @@ impl Values {
         }
 
         let node = self.node(history, history.all())?;
-        if !is_complete {
-            return Ok(());
-        }
-
         let first = &node.values[0];
         for named in &self.properties {
-            if matches!(named.1, Property::Finally(_) | Property::Reference(_)) {
-                self.check_property(named, first)?;
+            match named.1 {
+                // The values give the same answers, but a property can also look at their other data.
+                Property::Finally(_) if is_complete => {
+                    for reached in node.values.iter().chain(&node.restarted) {
+                        self.check_property(named, reached)?;
+                    }
+                }
+                // Do not wait for the end, because each complete run of a model may have concurrent updates.
+                Property::Reference(_) => self.check_property(named, first)?,
+                Property::Finally(_) | Property::Always(_) | Property::Sometimes(_) => {}
             }
         }
 
@@ -469,23 +473,9 @@ impl Values {
         if !is_known || self.findings.thorough_nodes <= AUDITED_NODES_MAX {
             self.audit(node, &reached);
         }
+        self.check_value_properties(&reached)?;
         if is_known {
             return Ok(());
-        }
-
-        for named @ (name, property) in &self.properties {
-            match property {
-                Property::Always(_) => self.check_property(named, &reached)?,
-                Property::Sometimes(holds)
-                    if !self.findings.reached.contains(name)
-                        && self.call(&reached.path, "a property", name, || {
-                            holds(&reached.value)
-                        })? =>
-                {
-                    self.findings.reached.insert(name.clone());
-                }
-                Property::Sometimes(_) | Property::Finally(_) | Property::Reference(_) => {}
-            }
         }
 
         let values_max = if self.mode == Mode::Random { RANDOM_VALUES_MAX } else { VALUES_MAX };
@@ -496,6 +486,25 @@ impl Values {
                 "Some updates lead to more than 64 unequal values with equal answers. Further updates were \
                  tried only on 64 of them.",
             );
+        }
+        Ok(())
+    }
+
+    /// Fails if a value violates an `always` property, and notes the `sometimes` properties that it has.
+    fn check_value_properties(&mut self, reached: &ReachedValue) -> Result<(), Failure> {
+        for named @ (name, property) in &self.properties {
+            match property {
+                Property::Always(_) => self.check_property(named, reached)?,
+                Property::Sometimes(holds)
+                    if !self.findings.reached.contains(name)
+                        && self.call(&reached.path, "a property", name, || {
+                            holds(&reached.value)
+                        })? =>
+                {
+                    self.findings.reached.insert(name.clone());
+                }
+                Property::Sometimes(_) | Property::Finally(_) | Property::Reference(_) => {}
+            }
         }
         Ok(())
     }
@@ -567,7 +576,7 @@ impl Values {
     }
 
     /// Tests that the value and the answers survive their encoding.
-    fn test_encoding(&self, node: &mut Node) -> Result<(), Failure> {
+    fn test_encoding(&mut self, node: &mut Node) -> Result<(), Failure> {
         let first = node.values[0].clone();
         let restarted = self.after(&first, Event::Restart, OpForm::Original)?;
         self.compare_answers(node, &restarted)?;
@@ -578,6 +587,8 @@ impl Values {
         for answer in &node.answers {
             encoding::encode_checked::<ErasedService, _>(answer).map_err(unstorable)?;
         }
+
+        self.check_value_properties(&restarted)?;
         node.restarted = Some(restarted);
         Ok(())
     }
