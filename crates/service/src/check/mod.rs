@@ -318,7 +318,12 @@ impl Search<'_> {
             for pause_ms in self.time_limits_ms.clone() {
                 let name =
                     format!("scripts with pauses of {}", diagnosis::format_duration(pause_ms));
-                self.search_all(&name, scripts().with_pause(pause_ms), REPLICAS, Some(size))?;
+                self.search_all(
+                    &name,
+                    scripts().with_pause(pause_ms, &findings),
+                    REPLICAS,
+                    Some(size),
+                )?;
             }
 
             early.push((subject.clone(), findings.early));

@@ -12,7 +12,7 @@ use super::{
     counterexample::{Counterexample, Mistake},
     history::{History, Operation, Record, View, merged},
     replay::{Event, Path, ReplayError, is_same},
-    values::{Node, ReachedValue, Values},
+    values::{Findings, Node, ReachedValue, Values},
     watchdog::watch,
 };
 use crate::dynamic::erased::{ErasedOp, ErasedService};
@@ -173,10 +173,11 @@ impl Scripts {
     }
 
     /// Uses the same pause between all records. Such scripts rerun an earlier search with other times, so
-    /// they skip the slow tests of `values.rs`.
-    pub fn with_pause(mut self, pause_ms: u64) -> Self {
+    /// they skip the slow tests of `values.rs`, and learn from its findings whether to call `settled`.
+    pub fn with_pause(mut self, pause_ms: u64, earlier: &Findings) -> Self {
         self.pauses_ms = [pause_ms; _];
         self.values.thorough_nodes_max = 0;
+        self.values.findings.settles = earlier.settles;
         self
     }
 

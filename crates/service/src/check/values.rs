@@ -86,8 +86,6 @@ pub struct Values {
     confluent: HashSet<u64>,
     /// The latest values of confluent sets. All three collections are keyed by the hash of a set.
     recent: HashMap<u64, Rc<Node>>,
-    /// Whether [`Service::settled`] has ever changed a value. Until it has, only the slow tests call it.
-    settles: bool,
     pub findings: Findings,
 }
 
@@ -113,6 +111,8 @@ pub struct Findings {
     pub reached: BTreeSet<String>,
     /// Whether any update has changed an answer.
     pub has_seen_effect: bool,
+    /// Whether [`Service::settled`] has ever changed a value. Until it has, only the slow tests call it.
+    pub settles: bool,
     /// The paths and answers that `environment.rs` and `time_limits.rs` replay after the search.
     pub early: Vec<(Path, Vec<ErasedAnswer>)>,
     /// The sequences of operation kinds in the thoroughly tested sets. `early` gets one value for each,
@@ -194,7 +194,6 @@ impl Values {
             nodes: HashMap::new(),
             confluent: HashSet::new(),
             recent: HashMap::new(),
-            settles: false,
             findings: Findings::default(),
         }
     }
@@ -331,7 +330,7 @@ impl Values {
             self.add_value(&mut node, migrated, is_thorough)?;
         }
 
-        if self.settles || is_thorough {
+        if self.findings.settles || is_thorough {
             self.settle(history, set, &mut node)?;
         }
         if is_thorough {
@@ -567,7 +566,7 @@ impl Values {
                 let before = &node.values[index];
                 let settled = self.after(before, Event::Settle(ts.clone()), OpForm::Original)?;
                 if !settled.has_same_data(before) {
-                    self.settles = true;
+                    self.findings.settles = true;
                     self.add_value(node, settled, /* is_thorough */ false)?;
                 }
             }
