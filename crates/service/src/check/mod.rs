@@ -270,6 +270,8 @@ struct Search<'a> {
     time_limits_ms: BTreeSet<u64>,
     /// Whether any update has changed any answer.
     has_seen_effect: bool,
+    /// Whether an audit was skipped because [`Service::comparable`] has returned `None`.
+    has_opted_out: bool,
 }
 
 impl Search<'_> {
@@ -451,6 +453,11 @@ impl Search<'_> {
             );
         }
 
+        if self.has_opted_out {
+            untried
+                .push("whether replicas store the same data: `comparable` returns `None`".into());
+        }
+
         let ServiceVTable { version, compatible_since, .. } = ServiceVTable::current();
         if compatible_since < version {
             untried.push(format!(
@@ -616,6 +623,7 @@ impl Search<'_> {
         }
         self.reached.extend(findings.reached.iter().cloned());
         self.has_seen_effect |= findings.has_seen_effect;
+        self.has_opted_out |= findings.has_opted_out;
 
         let searched = Searched {
             name: name.to_owned(),

@@ -13,7 +13,7 @@
 
 use super::{
     Failure,
-    counterexample::{Counterexample, Mistake},
+    counterexample::{Counterexample, Mistake, short_debug},
     history::{History, Operation, Record, RecordSet, merged},
     properties::{self, NamedProperty},
     replay::{Event, OpForm, Path, ReplayError, Subject, first_difference, is_same},
@@ -113,6 +113,8 @@ pub struct Findings {
     pub has_seen_effect: bool,
     /// Whether [`Service::settled`] has ever changed a value. Until it has, only the slow tests call it.
     pub settles: bool,
+    /// Whether an audit was skipped because [`Service::comparable`] has returned `None`.
+    pub has_opted_out: bool,
     /// The paths and answers that `environment.rs` and `time_limits.rs` replay after the search.
     pub early: Vec<(Path, Vec<ErasedAnswer>)>,
     /// The sequences of operation kinds in the thoroughly tested sets. `early` gets one value for each,
@@ -175,6 +177,17 @@ impl ReachedValue {
     /// because it can ignore a field, and the search would then drop a value that behaves differently.
     fn has_same_data(&self, other: &Self) -> bool {
         is_same(&self.value, &other.value) && self.bytes() == other.bytes()
+    }
+
+    /// Returns the digest that an audit compares, or `None` if the service opts out of audits.
+    fn digest(&self, applied: &Timestamp) -> Result<Option<ValueDigest>, Failure> {
+        watch(&self.path, "comparable", || self.value.digest(applied)).map_err(|_| {
+            let observations = vec![
+                format!("The value is {}.", short_debug(&self.value)),
+                "`comparable` panics for it, or returns data that cannot be serialized.".into(),
+            ];
+            Counterexample::new(Mistake::Panic, &self.path.events(), observations).into()
+        })
     }
 
     fn bytes(&self) -> Option<&[u8]> {
@@ -470,7 +483,7 @@ impl Values {
 
         self.compare_answers(node, &reached)?;
         if !is_known || self.findings.thorough_nodes <= AUDITED_NODES_MAX {
-            self.audit(node, &reached);
+            self.audit(node, &reached)?;
         }
         self.check_value_properties(&reached)?;
         if is_known {
@@ -532,25 +545,31 @@ impl Values {
     ///
     /// The search continues after a difference, because a wrong answer in a longer history would tell more
     /// about the cause.
-    fn audit(&mut self, node: &Node, reached: &ReachedValue) {
-        let Some(first) = node.values.first() else { return };
+    fn audit(&mut self, node: &Node, reached: &ReachedValue) -> Result<(), Failure> {
+        let Some(first) = node.values.first() else { return Ok(()) };
         let events = reached.path.events();
         let records = || events.iter().filter_map(Event::record);
-        let shortest = &mut self.findings.divergence;
-        if shortest.as_ref().is_some_and(|known| known.updates.len() <= records().count()) {
-            return;
+        let shortest = self.findings.divergence.as_ref();
+        if shortest.is_some_and(|known| known.updates.len() <= records().count()) {
+            return Ok(());
         }
 
         let applied = records().fold(Timestamp::zero(1), |ts, record| merged(&ts, &record.ts));
-        let digest = |ReachedValue { value, path, .. }: &ReachedValue| {
-            watch(path, "comparable", || value.digest(&applied).ok().flatten())
+        let expected = match node.digest.get() {
+            Some(known) => *known,
+            None => first.digest(&applied)?,
         };
-        if let Some(expected) = node.digest.get_or_init(|| digest(first))
-            && let Some(found) = digest(reached)
-            && expected.compare(&found) == DigestComparison::Different
-        {
-            *shortest = Some(Counterexample::from_divergence(&self.subject, [first, reached]));
+        node.digest.get_or_init(|| expected);
+        let (Some(expected), Some(found)) = (expected, reached.digest(&applied)?) else {
+            self.findings.has_opted_out = true;
+            return Ok(());
+        };
+
+        if expected.compare(&found) == DigestComparison::Different {
+            let found = Counterexample::from_divergence(&self.subject, [first, reached]);
+            self.findings.divergence = Some(found);
         }
+        Ok(())
     }
 
     /// Adds the values after each record is settled, and after all of them are.
