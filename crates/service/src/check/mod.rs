@@ -389,6 +389,12 @@ impl Search<'_> {
         let name = format!("upgrade from version {version}");
         let size = self.settings.updates.unwrap_or(UPDATES_MIN);
         self.search_all(&name, scripts(), REPLICAS, Some(size))?;
+        if self.used.get(&version).is_none_or(Vec::is_empty) {
+            return Err(Failure::Description(format!(
+                "the samples of version {version} have no operation for a client that sees the initial \
+                 value, so its migration cannot be tested"
+            )));
+        }
         self.search_random(&format!("{name}, random"), scripts())?;
 
         for model in old.models.iter().filter(|_| includes_models) {
@@ -684,6 +690,13 @@ fn find_problem_in(samples: &Samples<ErasedService>) -> Option<String> {
         );
     }
 
+    let of_models = samples.models.iter().map(|model| &model.properties[..]);
+    for own in of_models.chain([&[][..]]) {
+        if let Some(name) = find_repeated_name(samples.properties.iter().chain(own)) {
+            return Some(format!("two `sometimes` properties have the name {name:?}. Rename one"));
+        }
+    }
+
     if let Some(fence) = ErasedService::fence() {
         if let Err(reason) = validate::<ErasedService>(&fence) {
             return Some(format!("no client can send the fence {fence:?}: {reason}"));
@@ -699,6 +712,18 @@ fn find_problem_in(samples: &Samples<ErasedService>) -> Option<String> {
         let reason = check_request::<ErasedService, _>(query).err()?;
         Some(format!("the query {query:?} cannot be sent: {reason}"))
     })
+}
+
+/// Returns a name that two `sometimes` properties share. The search remembers them by name, so one would count
+/// as reached as soon as the other one is.
+fn find_repeated_name<'a>(properties: impl Iterator<Item = &'a NamedProperty>) -> Option<&'a str> {
+    let mut names = BTreeSet::new();
+    for (name, property) in properties {
+        if matches!(property, Property::Sometimes(_)) && !names.insert(name) {
+            return Some(name);
+        }
+    }
+    None
 }
 
 /// Fails if a `sometimes` property has never held.
