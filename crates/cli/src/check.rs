@@ -229,7 +229,9 @@ impl Printer {
                 let text = if self.is_verbose { format!("{found:#}") } else { found.to_string() };
                 self.line(&format!("{} {text}", self.coloured(BOLD_RED, "MISTAKE:")));
                 if found.mistake == Mistake::Panic {
-                    self.line(&self.coloured(DIM, &format!("({})", first_panic())));
+                    // This can be another panic, because `decide` may panic for a causal operation.
+                    let first = format!("(The first panic of the search: {})", first_panic());
+                    self.line(&self.coloured(DIM, &first));
                 }
 
                 let Counterexample { mistake, updates, observations, steps, remedy } = found;

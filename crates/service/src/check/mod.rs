@@ -41,6 +41,7 @@ mod watchdog;
 pub use counterexample::{Counterexample, Mistake, wrapped};
 
 use self::{
+    counterexample::short_debug,
     history::{History, RECORDS_MAX},
     properties::NamedProperty,
     random::Generator,
@@ -440,23 +441,28 @@ impl Search<'_> {
             service = Migration::last(table).map(|migration| migration.old);
         }
 
-        let seed = self.settings.seed;
-        untried.push(match (&samples.operations, self.searches.first()) {
-            (Some(_), Some(Searched { updates, .. })) => {
-                format!(
-                    "histories of more than {updates} updates, except for random ones (seed {seed})"
-                )
-            }
-            _ => "any history outside the models".into(),
-        });
+        untried.push(self.untried_histories(samples));
 
-        let mut properties =
-            samples.properties.iter().chain(samples.models.iter().flat_map(|m| &m.properties));
-        if properties.all(|(_, property)| matches!(property, Property::Sometimes(_))) {
-            untried.push(
-                "whether the answers are right: the samples have no property and no reference"
-                    .into(),
-            );
+        for (kind, (op, _)) in &self.decisions.declined {
+            if !self.decisions.accepted_kinds.contains(kind) {
+                let op = short_debug(op);
+                untried.push(format!(
+                    "the effect of updates like {op}: `decide` has declined them all"
+                ));
+            }
+        }
+
+        if !judges_answers(&samples.properties) {
+            if !samples.models.iter().any(|model| judges_answers(&model.properties)) {
+                untried.push(
+                    "whether the answers are right: the samples have no property and no reference"
+                        .into(),
+                );
+            } else if samples.operations.is_some() {
+                untried.push(
+                    "whether the answers are right outside the models that have a property".into(),
+                );
+            }
         }
 
         if self.has_opted_out {
@@ -474,6 +480,20 @@ impl Search<'_> {
             untried.push("the migration".into());
         }
         Ok(untried)
+    }
+
+    /// Describes the histories that lie beyond the searches.
+    fn untried_histories(&self, samples: &Samples<ErasedService>) -> String {
+        let (Some(_), Some(scripts)) = (&samples.operations, self.searches.first()) else {
+            let names: Vec<_> = samples.models.iter().map(|model| model.name.as_str()).collect();
+            return format!("any history outside these models: {}", names.join(", "));
+        };
+
+        let longer = format!("histories of more than {} updates", scripts.updates);
+        if self.settings.random_histories == Some(0) {
+            return longer;
+        }
+        format!("{longer}, except for random ones (seed {})", self.settings.seed)
     }
 
     /// Searches all histories breadth first, so that the first counterexample is a shortest one. `size`
@@ -598,7 +618,7 @@ impl Search<'_> {
         histories: u64,
         began: Instant,
     ) -> Findings {
-        let Decisions { sent_kinds, sendable, declined, has_accepted } = scripts.decisions;
+        let Decisions { sent_kinds, sendable, declined, accepted_kinds } = scripts.decisions;
         let migration = scripts.values.subject.migration;
         let version = migration.map_or(ServiceVTable::current(), |migration| migration.old).version;
         let used = scripts.used.values().flat_map(BTreeMap::values);
@@ -614,9 +634,11 @@ impl Search<'_> {
             for (kind, path) in sendable {
                 self.decisions.sendable.entry(kind).or_insert(path);
             }
+            for (kind, example) in declined {
+                self.decisions.declined.entry(kind).or_insert(example);
+            }
+            self.decisions.accepted_kinds.extend(accepted_kinds);
         }
-        self.decisions.declined = self.decisions.declined.take().or(declined);
-        self.decisions.has_accepted |= has_accepted;
 
         let mut findings = scripts.values.findings;
         self.divergence = self.divergence.take().or(findings.divergence.take());
@@ -653,7 +675,7 @@ impl Search<'_> {
             return Ok(());
         }
 
-        let Decisions { sent_kinds, sendable, declined, has_accepted } = &self.decisions;
+        let Decisions { sent_kinds, sendable, declined, accepted_kinds } = &self.decisions;
         if let Some((kind, path)) = sendable.iter().find(|(kind, _)| !sent_kinds.contains(*kind)) {
             let observation = format!(
                 "The samples have no operation `{kind}`, but replicas accept one from a client."
@@ -666,8 +688,8 @@ impl Search<'_> {
             .into());
         }
 
-        match declined {
-            Some(path) if !has_accepted => {
+        match declined.values().next() {
+            Some((_, path)) if accepted_kinds.is_empty() => {
                 Err(Counterexample::new(Mistake::NothingAccepted, &path.events(), Vec::new())
                     .into())
             }
@@ -724,6 +746,11 @@ fn find_repeated_name<'a>(properties: impl Iterator<Item = &'a NamedProperty>) -
         }
     }
     None
+}
+
+/// Returns whether any of these properties can reveal an answer that is wrong at all replicas.
+fn judges_answers(properties: &[NamedProperty]) -> bool {
+    properties.iter().any(|(_, property)| !matches!(property, Property::Sometimes(_)))
 }
 
 /// Fails if a `sometimes` property has never held.

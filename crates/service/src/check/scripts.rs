@@ -105,10 +105,10 @@ pub struct Decisions {
     pub sent_kinds: BTreeSet<String>,
     /// For each variant that `decide` makes and that a client could send: a run with such a decision.
     pub sendable: BTreeMap<String, Path>,
-    /// A run with a declined update.
-    pub declined: Option<Path>,
-    /// Whether `decide` has accepted any update.
-    pub has_accepted: bool,
+    /// For each variant that `decide` has declined: such an operation, and a run that ends with it.
+    pub declined: BTreeMap<String, (ErasedOp, Path)>,
+    /// The names of the variants that `decide` has accepted at least once.
+    pub accepted_kinds: BTreeSet<String>,
 }
 
 /// The parts of a record that its client chooses.
@@ -657,14 +657,15 @@ impl Scripts {
 
     /// Notes in [`Decisions`] whether an update was declined, and whether a client could forge its decision.
     fn note_decision(&mut self, before: &Path, record: &Record) -> Result<(), Failure> {
-        let op = &record.decided.op;
+        let (sent, op) = (&record.sent, &record.decided.op);
         let path = || before.then(Event::Apply(Arc::new(record.clone())));
         if self.values.call(before, "refusal", op, || ErasedService::refusal(op))?.is_some() {
-            self.decisions.declined.get_or_insert_with(path);
+            let example = || (sent.op.clone(), path());
+            self.decisions.declined.entry(sent.kind.clone()).or_insert_with(example);
             return Ok(());
         }
 
-        self.decisions.has_accepted = true;
+        self.decisions.accepted_kinds.insert(sent.kind.clone());
         let is_new =
             !Arc::ptr_eq(&record.sent, &record.decided) && record.decided.unmigrated.is_none();
         if is_new
