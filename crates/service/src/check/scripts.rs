@@ -659,7 +659,10 @@ impl Scripts {
     fn note_decision(&mut self, before: &Path, record: &Record) -> Result<(), Failure> {
         let (sent, op) = (&record.sent, &record.decided.op);
         let path = || before.then(Event::Apply(Arc::new(record.clone())));
-        if self.values.call(before, "refusal", op, || ErasedService::refusal(op))?.is_some() {
+        let refusal = self.values.call(before, "refusal", op, || ErasedService::refusal(op))?;
+        // The client also gets an error if `decide` replaces its operation by the fence.
+        let is_fence = ErasedService::fence().as_ref() == Some(op);
+        if refusal.is_some() || (is_fence && sent.op != *op) {
             let example = || (sent.op.clone(), path());
             self.decisions.declined.entry(sent.kind.clone()).or_insert_with(example);
             return Ok(());
@@ -668,10 +671,7 @@ impl Scripts {
         self.decisions.accepted_kinds.insert(sent.kind.clone());
         let is_new =
             !Arc::ptr_eq(&record.sent, &record.decided) && record.decided.unmigrated.is_none();
-        if is_new
-            && ErasedService::fence().as_ref() != Some(op)
-            && validate::<ErasedService>(op).is_ok()
-        {
+        if is_new && !is_fence && validate::<ErasedService>(op).is_ok() {
             self.decisions.sendable.entry(record.decided.kind.clone()).or_insert_with(path);
         }
         Ok(())
