@@ -1,6 +1,8 @@
 //! Tests that the shipped services obey the *law of services*: replicas that apply the same updates in any
 //! causal order reach the same value. Also tests that the checker catches services which break this law.
 
+mod verdicts;
+
 use chinwag_proto::{
     causal::{ClientId, RequestId, Serial, Timestamp},
     service::{AppliedUpdate, Samples, Service, Timeout},
