@@ -1,5 +1,5 @@
 //! Tests that the checker does not pass what it has not judged: it either finds the mistake, refuses the
-//! samples, or lists the gap under "Not tried". `crates/chinwag/tests/mistakes.rs` tests the ordinary mistakes.
+//! samples, or lists the gap under "Not tried". `crates/chinwag/tests/mistakes.rs` tests ordinary mistakes.
 
 use chinwag_proto::{
     causal::{ReplicaId, Timestamp},

@@ -736,8 +736,8 @@ fn find_problem_in(samples: &Samples<ErasedService>) -> Option<String> {
     })
 }
 
-/// Returns a name that two `sometimes` properties share. The search remembers them by name, so one would count
-/// as reached as soon as the other one is.
+/// Returns a name that two `sometimes` properties share. The search remembers them by name, so one would
+/// count as reached as soon as the other one is.
 fn find_repeated_name<'a>(properties: impl Iterator<Item = &'a NamedProperty>) -> Option<&'a str> {
     let mut names = BTreeSet::new();
     for (name, property) in properties {

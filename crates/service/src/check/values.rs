@@ -219,8 +219,8 @@ impl Values {
         self.recent.clear();
     }
 
-    /// Checks the values after a history and after its causally closed subsets, and compares the answers with the
-    /// reference implementation. If the history is complete, also checks the `finally` properties.
+    /// Checks the values after a history and after its causally closed subsets, and compares the answers with
+    /// the reference implementation. If the history is complete, also checks the `finally` properties.
     pub fn check(&mut self, history: &History, is_complete: bool) -> Result<(), Failure> {
         if self.nodes.len() > NODES_MAX {
             self.nodes.clear();
