@@ -593,11 +593,15 @@ impl ModelReplica {
                 let finished = replica.known(update.id).finished;
                 // An ordered update needs a quorum.
                 let is_ordered = Application::order(&update.op) != Order::Causal;
-                finished
-                    || is_ordered
-                    || sends.iter().any(|(_, m)| {
-                        matches!(m, Message::UpdateReply { .. } | Message::Refused { .. })
-                    })
+                // While the members stay the same, a member has no reason to refuse an update that it can
+                // apply at once.
+                let may_refuse = self.changes.is_some()
+                    || !self.node.membership.has_entry(self.node.id)
+                    || !replica.value_ts().covers(&update.prev);
+
+                let replies = sends.iter().any(|(_, m)| matches!(m, Message::UpdateReply { .. }));
+                let refuses = sends.iter().any(|(_, m)| matches!(m, Message::Refused { .. }));
+                finished || is_ordered || replies || (refuses && may_refuse)
             }
             Input::Message(_, Message::Query { prev, .. })
                 if replica.value_ts().covers(prev) && !replica.has_lost(prev) =>
