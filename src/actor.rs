@@ -412,10 +412,11 @@ impl<S: Service> ActorState<S> {
     }
 }
 
-/// Prints the textbook's variables on one line, for stateright's explorer.
+/// Prints the textbook's variables on one line. With `{:#?}`, each has its name and a line of its own.
 impl<S: Service> fmt::Debug for ActorState<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::Replica(replica) if f.alternate() => write_replica_tables(f, replica),
             Self::Replica(ReplicaState { durable: replica, causal, .. }) => {
                 let log: Vec<_> = replica.log().map(|record| record.key()).collect();
                 let executed: Vec<_> = replica.executed().map(|(id, _)| id).collect();
@@ -427,10 +428,46 @@ impl<S: Service> fmt::Debug for ActorState<S> {
             }
             Self::Client(ClientState { front_end, answers, .. }) => {
                 let open = front_end.in_flight.len() + front_end.outbox.len();
-                write!(f, "has seen {:?}, answers {answers:?}, open requests {open}", front_end.ts)
+                if !f.alternate() {
+                    let ts = &front_end.ts;
+                    return write!(f, "has seen {ts:?}, answers {answers:?}, open requests {open}");
+                }
+
+                writeln!(f, "  timestamp                 {:?}", front_end.ts)?;
+                writeln!(f, "  answers                   {answers:?}")?;
+                write!(f, "  open requests             {open}")
             }
         }
     }
+}
+
+/// Writes the tables of a replica manager as the textbook does, with each record as `<i, ts, op, prev, id>`.
+fn write_replica_tables<S: Service>(
+    f: &mut fmt::Formatter<'_>,
+    ReplicaState { durable: replica, causal, .. }: &ReplicaState<S>,
+) -> fmt::Result {
+    writeln!(f, "  value                     {:?}", replica.value())?;
+    writeln!(f, "  value timestamp           {:?}", replica.value_ts())?;
+    writeln!(f, "  replica timestamp         {:?}", replica.replica_ts())?;
+
+    if replica.log_len() == 0 {
+        writeln!(f, "  update log                empty")?;
+    }
+    for (index, record) in replica.log().enumerate() {
+        let label = if index == 0 { "update log" } else { "" };
+        let (i, ts) = (record.origin, &record.ts);
+        let Update { op, prev, id, .. } = &record.update;
+        let is_blocked = replica.pending().any(|blocked| blocked.key() == record.key());
+        let stage = if is_blocked { "waits" } else { "applied" };
+        writeln!(f, "  {label:<25} <{i:?}, ts {ts:?}, op {op:?}, prev {prev:?}, {id:?}> {stage}")?;
+    }
+    for (id, query) in &causal.waiting {
+        writeln!(f, "  waiting query             {id:?}, prev {:?}", query.prev)?;
+    }
+
+    let executed: Vec<_> = replica.executed().map(|(id, _)| id).collect();
+    writeln!(f, "  executed operation table  {executed:?}")?;
+    write!(f, "  timestamp table           {:?}", causal.timestamp_table)
 }
 
 /// The state of a replica that stateright keeps over a crash.

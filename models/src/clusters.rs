@@ -160,6 +160,15 @@ pub const CLUSTERS: &[Cluster] = &[
         features: &[Feature::Fragments],
     },
     Cluster {
+        name: "two-timestamps",
+        witness: witnesses::READ_BESIDE_BLOCKED_RECORD,
+        replicas: 2,
+        clients: &["write:1@rm0 write:2@rm0 write:3@rm1", "read@rm1 read@rm0"],
+        gossip_in_flight: 1,
+        retries: 0,
+        features: &[],
+    },
+    Cluster {
         name: "client-message",
         witness: witnesses::TOLD_CLIENT_WAITS,
         replicas: 2,
@@ -331,6 +340,15 @@ pub const CLUSTERS: &[Cluster] = &[
         features: &[Feature::Pulls, Feature::Relays],
     },
     Cluster {
+        name: "third-party",
+        witness: witnesses::STRANGERS_UPDATE,
+        replicas: 3,
+        clients: &["write:1@rm0", "read@rm1 read@rm2"],
+        gossip_in_flight: 1,
+        retries: 0,
+        features: &[],
+    },
+    Cluster {
         name: "one-way",
         witness: witnesses::TWO_RECORDS,
         replicas: 3,
@@ -382,6 +400,14 @@ impl Cluster {
     /// Returns whether replicas can crash, once or repeatedly.
     pub fn has_crashes(&self) -> bool {
         self.has(Feature::Crashes) || self.has(Feature::RepeatedCrashes)
+    }
+
+    /// Returns whether a client reads.
+    pub fn has_read(&self) -> bool {
+        let mut words = self.clients.iter().flat_map(|words| words.split_whitespace());
+        words.any(|word| {
+            script::parse(word, self.replicas).is_some_and(|line| script::is_read(&line))
+        })
     }
 
     /// Returns the number of steps after which a run counts as endless. The correct protocol needs far fewer:

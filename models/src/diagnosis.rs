@@ -71,18 +71,44 @@ pub fn endless_gossip(actions: &[Action], end: &State) -> String {
     "Nobody asks for this gossip".into()
 }
 
-/// Names the request for which a client still waits at the `end` of a run, and tells what has become of it.
+/// Names the request for which a client still waits at the `end` of a run, and the replica that holds it.
+pub fn stuck_client(model: &ClusterModel, client: &Client<'_>, end: &State) -> String {
+    let Some(OpenLine { index, number }) = first_open_line(client) else {
+        return format!("{:?} never finishes its script", client.id);
+    };
+    let word = word_at(model, client, index);
+    let Some(number) = number else { return format!("{:?} never gets past `{word}`", client.id) };
+
+    let id = request_id(client, number);
+    let mut text = format!("{:?} waits forever for its request {id:?}, `{word}`", client.id);
+    for (at, _) in replicas(end) {
+        if let Some(query) = replica_state(end, at.index()).causal.waiting.get(&id) {
+            let stuck = StuckRequest { model, steps: &[], end, id };
+            let lack = stuck.lack(Id::from(at.index()), end, &query.prev);
+            text += &format!(".\n{at:?} holds it back, and {lack}");
+        }
+    }
+    text
+}
+
+/// Describes a stuck client like [`stuck_client`], but tells in which of the steps its request got stuck.
 pub fn stuck_request(model: &ClusterModel, steps: &[Step], end: &State) -> Option<String> {
     let client = clients(model, end).find(|client| !client.is_done())?;
     let OpenLine { index, number } = first_open_line(&client)?;
-    let word = model.cluster.clients[client.id.0 as usize].split_whitespace().nth(index)?;
-    let Some(number) = number else {
-        return Some(format!("{:?} never gets past `{word}`", client.id));
-    };
+    let word = word_at(model, &client, index);
 
-    let id = RequestId { client: client.id, serial: Serial { incarnation: 0, number } };
+    let id = request_id(&client, number?);
     let fate = StuckRequest { model, steps, end, id }.fate();
     Some(format!("{:?} waits forever for its request {id:?}, `{word}`.\n{fate}", client.id))
+}
+
+fn word_at(model: &ClusterModel, client: &Client<'_>, index: usize) -> &'static str {
+    let mut words = model.cluster.clients[client.id.0 as usize].split_whitespace();
+    words.nth(index).expect("each line of a script is one word")
+}
+
+fn request_id(client: &Client<'_>, number: u64) -> RequestId {
+    RequestId { client: client.id, serial: Serial { incarnation: 0, number } }
 }
 
 /// A line of a script that its client has not finished.
@@ -214,7 +240,7 @@ impl StuckRequest<'_> {
         let client = self.id.client;
         let reads = Causality::new(self.model, self.end).reads;
         let read = reads.iter().find(|read| read.client == client && read.answer.is_none());
-        let mut seen = read.into_iter().flat_map(|read| &read.seen);
+        let mut seen = read.into_iter().flat_map(|read| read.seen.iter());
 
         let value_ts = replica.value_ts();
         let timestamps = format!("its value is at {value_ts:?}, and the query depends on {prev:?}");

@@ -5,8 +5,12 @@
 //! stop in this state, then this one fair continuation ends with all requests answered and all replicas up to
 //! date.
 
-use crate::model::{Action, ClusterModel, History, State};
+use crate::{
+    history::History,
+    model::{Action, ClusterModel, State},
+};
 use stateright::Model;
+use std::sync::{Arc, Mutex};
 
 /// A run without faults, up to the point at which nothing changes any more.
 pub struct FairRun {
@@ -19,12 +23,35 @@ pub struct FairRun {
     steps_max: usize,
 }
 
+/// The latest continuation and its start, because several properties judge the same one in a row.
+#[derive(Default)]
+pub(crate) struct LastRun(Mutex<Option<(State, Arc<FairRun>)>>);
+
 impl FairRun {
-    /// Continues from a state that [`is_quiet`].
-    pub fn new(model: &ClusterModel, start: &State) -> Self {
+    /// Returns the continuation from a state, or `None` if the state needs none.
+    ///
+    /// A [quiet](is_quiet) state needs one. From most others, the search itself reaches a quiet state by
+    /// delivering the messages in flight. That can fail only if a message bounces back and forth forever, so
+    /// each step that may be a part of such an exchange gets a continuation too.
+    pub fn of(model: &ClusterModel, start: &State) -> Option<Arc<Self>> {
+        if !is_quiet(start) && !start.history.may_bounce {
+            return None;
+        }
+
+        let mut last =
+            model.progress.last_run.0.lock().expect("the model catches a handler's panic");
+        if last.as_ref().is_none_or(|(known, _)| known != start) {
+            *last = Some((start.clone(), Arc::new(Self::new(model, start))));
+        }
+        last.as_ref().map(|(_, run)| Arc::clone(run))
+    }
+
+    fn new(model: &ClusterModel, start: &State) -> Self {
         let steps_max = model.cluster.run_length_max();
         let mut run =
             Self { actions: Vec::new(), end: start.clone(), is_endless: false, steps_max };
+        run.deliver_all(model);
+
         let mut visited = Vec::new();
         loop {
             visited.push(run.end.clone());
@@ -32,7 +59,7 @@ impl FairRun {
             run.fire_all_timers(model);
 
             if visited.contains(&run.end) || run.must_stop() {
-                run.is_endless = run.actions.len() > steps_before;
+                run.is_endless = run.actions.len() > steps_before || !is_quiet(&run.end);
                 return run;
             }
         }
@@ -51,7 +78,16 @@ impl FairRun {
     }
 
     fn deliver_all(&mut self, model: &ClusterModel) {
+        let mut bounces = Vec::new();
         while !is_quiet(&self.end) && !self.must_stop() {
+            // A message that bounces forever must not keep the timers from firing, because they may end it.
+            if self.end.history.may_bounce {
+                if bounces.contains(&self.end) {
+                    return;
+                }
+                bounces.push(self.end.clone());
+            }
+
             let mut actions = Vec::new();
             model.actions(&self.end, &mut actions);
             let delivery = actions.into_iter().find(|action| {
@@ -77,13 +113,11 @@ impl FairRun {
 /// Returns whether an action is a timeout that a continuation takes. It ignores the limit on the number of
 /// retries, so that no request stays lost.
 pub fn fires(model: &ClusterModel, history: &History, action: &Action) -> bool {
-    matches!(action, Action::Timeout(id, _) if model.is_replica(*id) || history.clients_retry)
+    let Action::Timeout(id, _) = action else { return false };
+    model.is_replica(*id) || history.clients_retry(&model.cluster)
 }
 
 /// Returns whether all replicas are up, and no message is in flight.
-///
-/// Only such states need a continuation. From any other state, the search itself reaches a quiet one, by
-/// delivering or losing the messages in every order.
 pub fn is_quiet(state: &State) -> bool {
     state.network.len() == 0
         && state.random_choices.iter().all(|choices| choices.map.is_empty())

@@ -5,24 +5,32 @@
 //!
 //! 1. [`clusters`] describes the small systems: their replicas, requests and faults.
 //! 2. [`model`] turns a cluster into stateright's states and actions.
-//! 3. [`properties`] says what must always hold, and [`witnesses`] what must sometimes happen.
-//! 4. [`search`] runs the checker, and prints a counterexample if there is one.
+//! 3. [`properties`] says what must always hold, and [`witnesses`] what must sometimes happen. Yours belong
+//!    in [`own_properties`].
+//! 4. [`search`] runs the checker, and prints a counterexample if there is one. [`explorer`] shows it in a
+//!    browser.
 //! 5. [`seeded_bugs`] has deliberate bugs, which show that the properties can fail.
 //!
 //! [`script`] parses the requests of the clients, [`Transcript`] is the service that the models replicate,
-//! `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it fails. [`memory`] tells a search when to
-//! give up, and [`test_cluster`] serves tests that deliver messages by hand. [`compact`] is a faster form of
-//! the same model, for a cluster from the command line.
+//! `availability.rs` judges who may wait, `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it
+//! fails. [`history`] keeps the books of a run, and [`assumptions`] notices an edit that would mislead a
+//! search. [`memory`] tells a search when to give up, and [`test_cluster`] serves tests that deliver messages
+//! by hand. [`compact`] is a faster form of the same model, for a cluster from the command line.
 //!
 //! The models of consensus, reconfiguration and the store are in `models/large/catalogue`, and their
 //! properties are listed in its `src/properties/mod.rs`.
 
+pub mod assumptions;
+mod availability;
 pub mod clusters;
 pub mod compact;
 mod diagnosis;
+pub mod explorer;
 mod fair_run;
+pub mod history;
 pub mod memory;
 pub mod model;
+pub mod own_properties;
 pub mod properties;
 pub mod script;
 pub mod search;

@@ -11,8 +11,12 @@
 
 use crate::{
     Transcript,
+    assumptions::Assumptions,
     clusters::{Cluster, Feature},
-    properties, script,
+    explorer,
+    fair_run::LastRun,
+    history::{self, History},
+    own_properties, properties, script,
     seeded_bugs::Variant,
 };
 use chinwag_proto::{
@@ -32,12 +36,17 @@ use std::{
     panic::{self, AssertUnwindSafe},
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
 };
 
 /// The default of [`ClusterModel::steps_max`]: several times as many as the largest model needs.
 const STEPS_MAX: usize = 600_000;
+
+/// The hashes in a state are compared after this many first steps, and then once in [`HASH_INTERVAL`] steps.
+/// That misses little, because each state of an actor occurs in very many states of the cluster.
+const HASHED_STEPS: usize = 2_000;
+const HASH_INTERVAL: usize = 61;
 
 /// The states of all actors, their timers, and the messages in flight.
 pub type State = ActorModelState<GossipActor<Transcript>, History>;
@@ -46,6 +55,9 @@ pub type State = ActorModelState<GossipActor<Transcript>, History>;
 /// recovers.
 pub type Action = ActorModelAction<Sortable<Transcript>, Timer, (usize, Sortable<Transcript>)>;
 
+/// A message with its sender and its receiver.
+pub type Packet = Envelope<Sortable<Transcript>>;
+
 /// The stateright model of a [`Cluster`].
 #[derive(Clone)]
 pub struct ClusterModel {
@@ -53,6 +65,8 @@ pub struct ClusterModel {
     pub cluster: Cluster,
     /// The actors and their network, which reorders and loses messages.
     pub system: ActorModel<GossipActor<Transcript>, (), History>,
+    /// The reader's properties, from [`own_properties::all`].
+    pub own_properties: Vec<Property<Self>>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
     pub steps_max: usize,
     /// Whether a search first tries the [compact form](crate::compact), which ignores the witness.
@@ -61,7 +75,7 @@ pub struct ClusterModel {
     pub progress: Arc<Progress>,
 }
 
-/// Counters that another thread can watch during a search.
+/// What a search has done and learnt so far. Another thread can watch its counters.
 #[derive(Default)]
 pub struct Progress {
     /// The number of different states that the search has reached.
@@ -71,33 +85,18 @@ pub struct Progress {
     /// The total length of the random runs that have ended without a violation.
     pub random_steps: AtomicUsize,
     /// The reason why the search has turned from the compact form to the plain one, if it has.
-    pub broken_assumption: OnceLock<&'static str>,
-}
-
-/// Bookkeeping that is part of each state, but that no actor can see.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct History {
-    /// How often the clients may still time out.
-    pub retries_left: u8,
-    /// Whether a replica may still crash.
-    pub may_crash: bool,
-    /// Whether the clients retry their requests once the faults have stopped. They must do so if the network
-    /// can lose their messages, and after a crash has lost a waiting query. Otherwise a retry would hide a
-    /// bug.
-    pub clients_retry: bool,
-    /// The panic message, if a handler has panicked. Such a state has no successors.
-    pub panic: Option<String>,
+    pub plain_form_reason: OnceLock<String>,
+    /// Whether the search also tries the runs in which a response arrives late. See `is_urgent`.
+    pub delays_responses: AtomicBool,
+    /// The edits of the protocol that would mislead the search.
+    pub assumptions: Assumptions,
+    pub(crate) last_run: LastRun,
 }
 
 impl ClusterModel {
     /// Creates the model of a cluster that runs this variant of the protocol.
     pub fn new(cluster: Cluster, variant: Variant) -> Self {
-        let history = History {
-            retries_left: cluster.retries,
-            may_crash: true,
-            clients_retry: cluster.retries > 0,
-            panic: None,
-        };
+        let history = History::new(&cluster);
         // ANCHOR: actor_model
         let system = ActorModel::new((), history)
             .actors(cluster.actors(variant))
@@ -105,7 +104,15 @@ impl ClusterModel {
             .lossy_network(LossyNetwork::Yes)
             .max_crashes(cluster.has_crashes().into());
         // ANCHOR_END: actor_model
-        Self { cluster, system, steps_max: STEPS_MAX, is_compact: false, progress: Arc::default() }
+
+        Self {
+            cluster,
+            system,
+            own_properties: own_properties::all(),
+            steps_max: STEPS_MAX,
+            is_compact: false,
+            progress: Arc::default(),
+        }
     }
 
     /// Returns the name of an actor, such as `rm0` or `fe1`.
@@ -157,6 +164,9 @@ impl ClusterModel {
 
     /// Returns whether an action is all that its actor can do next. Postponing such an action only delays
     /// messages, which the network does anyway, so the search takes it immediately (partial-order reduction).
+    ///
+    /// This skips the states in which other actors move while a response is on its way. The built-in
+    /// properties cannot tell, but a reader's own one can, so the search then delays responses too.
     pub(crate) fn is_urgent(&self, action: &Action) -> bool {
         match action {
             Action::Recover(_) | Action::SelectRandom { .. } => true,
@@ -173,9 +183,24 @@ impl ClusterModel {
             return false;
         };
 
-        self.cluster.retries == 0
+        !self.progress.delays_responses.load(Relaxed)
+            && self.cluster.retries == 0
             && front_end.copies == 1
             && script.iter().all(script::is_write_or_read)
+    }
+
+    /// Lets the actors perform an action. Returns `None` if it has no effect.
+    fn perform(&self, state: &State, action: &Action) -> Option<State> {
+        let next = self.system.next_state(state, action.clone());
+        let Action::Deliver { src, dst, msg } = action else { return next };
+        let packet = || Packet { src: *src, dst: *dst, msg: msg.clone() };
+
+        // Stateright would leave a message in the network if its receiver ignores it.
+        let next = next.or_else(|| self.system.next_state(state, Action::Drop(packet())))?;
+        if self.is_urgent(action) {
+            self.progress.assumptions.check_response(state, &packet(), &next);
+        }
+        Some(next)
     }
 }
 
@@ -202,37 +227,29 @@ impl Model for ClusterModel {
     }
 
     fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        self.progress.calls.fetch_add(1, Relaxed);
+        let calls = self.progress.calls.fetch_add(1, Relaxed);
 
         // Turn a handler's panic into a state, so that the checker can show the run that leads to it.
-        let step = AssertUnwindSafe(|| self.system.next_state(state, action.clone()));
-        match (panic::catch_unwind(step), action) {
-            (Ok(Some(mut next)), Action::Timeout(_, Timer::Retry { .. })) => {
-                next.history.retries_left = next.history.retries_left.saturating_sub(1);
-                Some(next)
-            }
-            (Ok(Some(mut next)), Action::Crash(id)) => {
-                next.history.may_crash = self.cluster.has(Feature::RepeatedCrashes);
-                next.history.clients_retry |=
-                    !replica_state(state, id.into()).causal.waiting.is_empty();
-                Some(next)
-            }
-            // Stateright would leave a message in the network if its receiver ignores it.
-            (Ok(None), Action::Deliver { src, dst, msg }) => {
-                self.system.next_state(state, Action::Drop(Envelope { src, dst, msg }))
-            }
-            (Ok(next), _) => next,
-            (Err(panic), _) => {
+        let mut next = match panic::catch_unwind(AssertUnwindSafe(|| self.perform(state, &action)))
+        {
+            Ok(next) => next?,
+            Err(panic) => {
                 let mut last = state.clone();
                 last.history.panic = Some(panic_message(&*panic).to_owned());
-                Some(last)
+                return Some(last);
             }
+        };
+
+        history::note_step(self, state, action, &mut next);
+        if calls < HASHED_STEPS || calls.is_multiple_of(HASH_INTERVAL) {
+            self.progress.assumptions.compare_hashes(&next);
         }
+        Some(next)
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
         let witness = self.cluster.witness;
-        let mut all = properties::for_stateright();
+        let mut all = properties::for_stateright(self);
         all.push(Property::sometimes(witness.name, witness.occurs));
         all
     }
@@ -257,18 +274,21 @@ impl Model for ClusterModel {
     }
 
     fn format_step(&self, state: &State, action: Action) -> Option<String> {
-        // Formatting a step runs its handler again, as does `as_svg`. A panic there must not stop the
-        // explorer.
-        panic::catch_unwind(AssertUnwindSafe(|| self.system.format_step(state, action))).ok()?
+        let next = self.next_state(state, action)?;
+        Some(explorer::describe_step(self, state, &next))
     }
 
     fn as_svg(&self, path: Path<State, Action>) -> Option<String> {
-        panic::catch_unwind(AssertUnwindSafe(|| self.system.as_svg(path))).ok()?
+        let banner = explorer::banner(self, path.last_state());
+
+        // Drawing a run calls its handlers again. A panic there must not stop the explorer.
+        let diagram = panic::catch_unwind(AssertUnwindSafe(|| self.system.as_svg(path))).ok()??;
+        Some(format!("{banner}{diagram}"))
     }
 }
 
 /// Returns the state of the replica with this index.
-pub(crate) fn replica_state(state: &State, index: usize) -> &ReplicaState<Transcript> {
+pub fn replica_state(state: &State, index: usize) -> &ReplicaState<Transcript> {
     match &*state.actor_states[index] {
         ActorState::Replica(replica) => replica,
         ActorState::Client(_) => unreachable!("the replicas come before the clients"),
@@ -276,13 +296,13 @@ pub(crate) fn replica_state(state: &State, index: usize) -> &ReplicaState<Transc
 }
 
 /// Returns each copy of each message in the network.
-pub(crate) fn in_flight(state: &State) -> impl Iterator<Item = &Envelope<Sortable<Transcript>>> {
+pub fn in_flight(state: &State) -> impl Iterator<Item = &Packet> {
     let Network::UnorderedNonDuplicating(messages) = &state.network else {
         unreachable!("all models have this network")
     };
     messages.iter().flat_map(|(envelope, &copies)| iter::repeat_n(envelope, copies))
 }
 
-pub(crate) fn is_gossip(envelope: &Envelope<Sortable<Transcript>>) -> bool {
-    matches!(envelope.msg.0, Message::Gossip(_))
+pub(crate) fn is_gossip(packet: &Packet) -> bool {
+    matches!(packet.msg.0, Message::Gossip(_))
 }

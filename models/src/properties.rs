@@ -1,19 +1,21 @@
-//! The two guarantees of the gossip architecture, as properties that must hold in every state.
+//! The guarantees of the gossip architecture, as properties that must hold in every state. A property of your
+//! own belongs in `own_properties.rs`.
 //!
 //! The properties derive causality from the clients' scripts and the answers that they received, never from
 //! timestamps. Timestamps are what we are checking, so a bug in them must not mislead the check.
 //!
 //! Safety properties look at the state itself. Liveness properties look at what follows if all faults stop in
-//! that state: see `fair_run.rs`.
+//! that state: see `fair_run.rs`. Availability has a file of its own, `availability.rs`.
 //!
 //! The properties of consensus, reconfiguration and the store are in
 //! `models/large/catalogue/src/properties/`.
 
 use crate::{
     Transcript,
-    clusters::Feature,
+    availability::{self, Waits},
     diagnosis,
     fair_run::{FairRun, is_quiet},
+    history::History,
     model::{ClusterModel, State},
     script,
 };
@@ -23,34 +25,74 @@ use chinwag_proto::{
     node::DurableState,
     service::Request,
 };
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    hash::Hash,
-};
+use stateright::{Expectation, Model};
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The first guarantee: each client gets a consistent service.
+/// The textbook's first guarantee: each client gets a consistent service.
 pub const CONSISTENCY: &str =
     "each client reads all that it has written or seen before, at any replica";
-/// Without this promise, a replica could keep the first guarantee by never answering.
-pub const AVAILABILITY: &str = "every request gets its response once the faults stop";
-/// The second guarantee: the replicas converge.
+/// The purpose of the architecture. Synchronous replication keeps all guarantees but this one.
+pub const AVAILABILITY: &str =
+    "in a partition, an update never waits, and a read only for updates that its client has seen";
+/// Without this guarantee, a replica could stay consistent by never answering a query that had to wait.
+pub const PROGRESS: &str = "every request gets its response once the faults stop";
+/// The textbook's second guarantee: the replicas converge.
 pub const CONVERGENCE: &str =
     "replicas converge: each applies every update, once and in causal order";
-/// A further promise, without which a long-running cluster would exhaust its network or its disks.
+/// Without this guarantee, a long-running cluster would exhaust its network or its disks.
 pub const QUIESCENCE: &str = "after that, gossip ends and the logs become empty";
+
+/// A line of the verdict of `check`.
+pub struct Guarantee {
+    /// The promise in words.
+    pub text: &'static str,
+    /// The names of the properties that judge it together.
+    pub properties: &'static [&'static str],
+}
+
 /// All guarantees, in the order in which `check` reports them.
-pub const PROMISES: [&str; 4] = [CONSISTENCY, AVAILABILITY, CONVERGENCE, QUIESCENCE];
+pub const GUARANTEES: [Guarantee; 5] = [
+    Guarantee { text: CONSISTENCY, properties: &[CONSISTENT_ANSWERS] },
+    Guarantee { text: AVAILABILITY, properties: &[REPLICAS_RESPOND, CLIENTS_GO_ON] },
+    Guarantee { text: PROGRESS, properties: &[EVENTUAL_RESPONSES] },
+    Guarantee { text: CONVERGENCE, properties: &[CAUSAL_ORDER, EVENTUAL_AGREEMENT] },
+    Guarantee { text: QUIESCENCE, properties: &[EVENTUAL_AGREEMENT] },
+];
+
+const CONSISTENT_ANSWERS: &str = "an answer reflects all that its client has seen";
+const CAUSAL_ORDER: &str = "replicas apply each update once, in causal order";
+const REPLICAS_RESPOND: &str = "a replica responds without its peers";
+const CLIENTS_GO_ON: &str = "a client goes on without gossip";
+const EVENTUAL_RESPONSES: &str = "every request is eventually answered";
+const EVENTUAL_AGREEMENT: &str = "all replicas eventually apply all updates, and gossip ends";
+
+/// The name under which stateright checks all of a reader's `Property::eventually` together.
+const OWN_LIVENESS: &str = "your own properties eventually hold";
+
+/// The end of each error about a property in the wrong place.
+const OWN_PLACE: &str = "Move it into the list in models/src/own_properties.rs";
 
 /// Describes how a state violates a property.
 #[derive(Debug)]
 pub struct Violation {
-    /// The one of the [`PROMISES`] that fails. A panic ends the run before any of them does.
+    /// The text of the [`Guarantee`] that fails, if any. A panic ends the run before one does.
     pub breaks: Option<&'static str>,
     /// The mistake, in terms of the run's clients, replicas and updates.
     pub reason: String,
 }
 
-/// A statement that stateright checks in every state.
+/// A property that a state violates.
+#[derive(Debug)]
+pub struct Finding {
+    /// The name of the property.
+    pub property: &'static str,
+    /// Whether the mistake shows only at the end of the state's continuation.
+    pub is_eventual: bool,
+    /// The mistake.
+    pub violation: Violation,
+}
+
+/// A built-in statement that stateright checks in every state.
 #[derive(Debug)]
 pub struct Property {
     /// The statement that must hold.
@@ -60,71 +102,121 @@ pub struct Property {
 
 /// The function that judges a property.
 ///
-/// A safety property gets one answer or one value, and nothing else of the state. The compact search relies
-/// on this when it remembers verdicts, and forgets old answers.
+/// Each kind gets only as much of a state as it needs. The faster forms of the model rely on this when they
+/// remember verdicts.
 #[derive(Debug)]
 enum Condition {
     NoPanic,
-    EachRead(fn(&Read<'_>) -> Result<(), Violation>),
+    EachRead(fn(&Read<'_>, &Causes) -> Result<(), Violation>),
     EachValue(fn(ReplicaId, &Transcript, &Causes) -> Result<(), Violation>),
-    /// A liveness property, which judges the end of the continuation from each quiet state.
-    Eventually(fn(&ClusterModel, &State) -> Result<(), Violation>),
+    /// Judges each state in which a replica delays a request.
+    EachDelay(fn(&Waits<'_>, &History) -> Result<(), Violation>),
+    /// Judges each quiet state with [`availability::clients_go_on`].
+    ClientsGoOn,
+    /// A liveness property, which judges the end of each continuation.
+    Eventually(fn(&ClusterModel, &FairRun) -> Result<(), Violation>),
 }
 
 /// The properties of every model.
-pub static PROPERTIES: [Property; 5] = [
+pub static PROPERTIES: [Property; 7] = [
     Property { name: "no handler panics", condition: Condition::NoPanic },
+    Property { name: CONSISTENT_ANSWERS, condition: Condition::EachRead(answer_is_consistent) },
+    Property { name: CAUSAL_ORDER, condition: Condition::EachValue(value_is_in_causal_order) },
     Property {
-        name: "an answer reflects all that its client has seen",
-        condition: Condition::EachRead(answer_is_consistent),
+        name: REPLICAS_RESPOND,
+        condition: Condition::EachDelay(availability::replicas_respond),
     },
-    Property {
-        name: "replicas apply each update once, in causal order",
-        condition: Condition::EachValue(value_is_in_causal_order),
-    },
-    Property {
-        name: "every request is eventually answered",
-        condition: Condition::Eventually(requests_are_answered),
-    },
-    Property {
-        name: "all replicas eventually apply all updates, and gossip ends",
-        condition: Condition::Eventually(replicas_converge),
-    },
+    Property { name: EVENTUAL_RESPONSES, condition: Condition::Eventually(requests_are_answered) },
+    Property { name: EVENTUAL_AGREEMENT, condition: Condition::Eventually(replicas_converge) },
+    Property { name: CLIENTS_GO_ON, condition: Condition::ClientsGoOn },
 ];
 
 impl Property {
     /// Returns whether this is a liveness property, which is checked on a continuation without faults.
-    pub fn is_eventual(&self) -> bool {
+    pub(crate) fn is_eventual(&self) -> bool {
         matches!(self.condition, Condition::Eventually(_))
+    }
+
+    /// Returns whether the property judges every state, by the values, answers and delayed requests alone.
+    fn is_safety(&self) -> bool {
+        use Condition::{EachDelay, EachRead, EachValue, NoPanic};
+        matches!(self.condition, NoPanic | EachRead(_) | EachValue(_) | EachDelay(_))
+    }
+
+    /// Returns whether the property judges only the quiet states, without continuing them.
+    fn needs_quiet_state(&self) -> bool {
+        matches!(self.condition, Condition::ClientsGoOn)
     }
 
     /// Checks the property in one state.
     pub fn check(&self, model: &ClusterModel, state: &State) -> Result<(), Violation> {
         match self.condition {
-            Condition::NoPanic => no_handler_panics(state),
+            Condition::NoPanic => no_handler_panics(&state.history),
             Condition::EachRead(check) => {
-                Causality::new(model, state).reads.iter().try_for_each(check)
+                let Causality { reads, causes } = Causality::new(model, state);
+                reads.iter().try_for_each(|read| check(read, &causes))
             }
             Condition::EachValue(check) => {
                 let causes = Causality::new(model, state).causes;
                 replicas(state).try_for_each(|(id, replica)| check(id, replica.value(), &causes))
             }
-            Condition::Eventually(check) if is_quiet(state) => check(model, state),
-            Condition::Eventually(_) => Ok(()),
+            Condition::EachDelay(check) if availability::has_delayed_request(state) => {
+                check(&Waits::new(model, state), &state.history)
+            }
+            Condition::ClientsGoOn if is_quiet(state) => availability::clients_go_on(model, state),
+            Condition::EachDelay(_) | Condition::ClientsGoOn => Ok(()),
+            Condition::Eventually(check) => match FairRun::of(model, state) {
+                Some(run) => check(model, &run),
+                None => Ok(()),
+            },
         }
     }
 }
 
-/// Checks all safety properties in one state.
+/// Checks all built-in safety properties in one state.
 pub(crate) fn check_safety(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    let mut safety = PROPERTIES.iter().filter(|property| !property.is_eventual());
+    let mut safety = PROPERTIES.iter().filter(|property| property.is_safety());
     safety.try_for_each(|property| property.check(model, state))
 }
 
-/// Returns [`PROPERTIES`] as stateright's `always` properties.
-///
-/// Stateright takes function pointers, which cannot capture variables, so the index is a const parameter.
-pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
+/// Returns whether the clients in a quiet state wait only where they may.
+pub(crate) fn is_available(model: &ClusterModel, state: &State) -> bool {
+    let mut quiet = PROPERTIES.iter().filter(|property| property.needs_quiet_state());
+    quiet.all(|property| property.check(model, state).is_ok())
+}
+
+/// Returns all properties that a state violates, beginning with the reader's own.
+pub(crate) fn findings(model: &ClusterModel, state: &State) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for property in added(model) {
+        let is_eventual = property.expectation == Expectation::Eventually;
+        if !added_property_holds(&property, model, state) {
+            let place = if is_eventual { "when nothing changes any more" } else { "in this state" };
+            let reason = format!("the condition of \"{}\" is false {place}", property.name);
+            let violation = Violation { breaks: None, reason };
+            findings.push(Finding { property: property.name, is_eventual, violation });
+        }
+    }
+
+    for property in &PROPERTIES {
+        let Err(violation) = property.check(model, state) else { continue };
+
+        // Two properties can see the same mistake, and one reason for each guarantee is enough.
+        let is_known = |known: &Finding| {
+            let Violation { breaks, reason } = &known.violation;
+            (breaks.is_some() && *breaks == violation.breaks) || *reason == violation.reason
+        };
+        if !findings.iter().any(is_known) {
+            let is_eventual = property.is_eventual();
+            findings.push(Finding { property: property.name, is_eventual, violation });
+        }
+    }
+    findings
+}
+
+/// Returns [`PROPERTIES`] and the reader's own properties, in the form that stateright checks.
+pub(crate) fn for_stateright(model: &ClusterModel) -> Vec<stateright::Property<ClusterModel>> {
+    // Stateright takes function pointers, which cannot capture variables, so the index is a const parameter.
     fn always<const INDEX: usize>() -> stateright::Property<ClusterModel> {
         // ANCHOR: always
         stateright::Property::always(PROPERTIES[INDEX].name, |model, state| {
@@ -133,13 +225,106 @@ pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
         // ANCHOR_END: always
     }
 
-    let all: [_; PROPERTIES.len()] =
-        [always::<0>(), always::<1>(), always::<2>(), always::<3>(), always::<4>()];
-    all.into()
+    let built_in: [_; PROPERTIES.len()] = [
+        always::<0>(),
+        always::<1>(),
+        always::<2>(),
+        always::<3>(),
+        always::<4>(),
+        always::<5>(),
+        always::<6>(),
+    ];
+    let mut all = Vec::from(built_in);
+
+    // Stateright's own `eventually` knows no fairness, and overlooks a run that ends in a cycle.
+    all.extend(model.own_properties.iter().filter(|own| !is_liveness(own)).cloned());
+    if model.own_properties.iter().any(is_liveness) {
+        all.push(stateright::Property::always(OWN_LIVENESS, |model: &ClusterModel, state| {
+            let mut liveness = model.own_properties.iter().filter(|own| is_liveness(own));
+            liveness.all(|own| added_property_holds(own, model, state))
+        }));
+    }
+    all
 }
 
-fn no_handler_panics(state: &State) -> Result<(), Violation> {
-    match &state.history.panic {
+/// Returns the properties that a reader has added, in `own_properties.rs` or directly to the model.
+pub fn added(model: &ClusterModel) -> Vec<stateright::Property<ClusterModel>> {
+    let is_ours = |name| {
+        name == OWN_LIVENESS
+            || name == model.cluster.witness.name
+            || PROPERTIES.iter().any(|property| property.name == name)
+    };
+
+    let mut added = model.properties();
+    added.retain(|property| !is_ours(property.name));
+    added.extend(model.own_properties.iter().filter(|own| is_liveness(own)).cloned());
+    added
+}
+
+/// Returns the name of a property that may look at more of a state than the built-in ones do.
+pub fn first_on_whole_state(model: &ClusterModel) -> Option<&'static str> {
+    for property in &PROPERTIES {
+        if !(property.is_safety() || property.needs_quiet_state() || property.is_eventual()) {
+            return Some(property.name);
+        }
+    }
+    added(model).first().map(|property| property.name)
+}
+
+/// Refuses a model with a property that a search would not judge. The error names the property and a remedy.
+pub fn validate(model: &ClusterModel) -> Result<(), String> {
+    if let Some(property) = model.system.properties.first() {
+        let name = property.name;
+        return Err(format!(
+            "the property \"{name}\" would not be judged, because `ClusterModel` does not ask the \
+             `ActorModel` for its properties. {OWN_PLACE}"
+        ));
+    }
+
+    let mut properties = model.properties();
+    if let Some(property) = properties.iter().find(|property| is_liveness(property)) {
+        let name = property.name;
+        return Err(format!(
+            "the property \"{name}\" would not be judged, because stateright's `eventually` overlooks a run \
+             that never ends. {OWN_PLACE}"
+        ));
+    }
+
+    // Stateright keeps one result for each name.
+    properties.extend(model.own_properties.iter().filter(|own| is_liveness(own)).cloned());
+    let mut names = BTreeSet::new();
+    for property in properties {
+        let name = property.name;
+        if !names.insert(name) {
+            return Err(format!(
+                "two properties have the name \"{name}\". Give yours another one, in \
+                 models/src/own_properties.rs"
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn is_liveness(property: &stateright::Property<ClusterModel>) -> bool {
+    property.expectation == Expectation::Eventually
+}
+
+fn added_property_holds(
+    property: &stateright::Property<ClusterModel>,
+    model: &ClusterModel,
+    state: &State,
+) -> bool {
+    match property.expectation {
+        Expectation::Always => (property.condition)(model, state),
+        Expectation::Eventually => {
+            FairRun::of(model, state).is_none_or(|run| (property.condition)(model, &run.end))
+        }
+        Expectation::Sometimes => true,
+    }
+}
+
+fn no_handler_panics(history: &History) -> Result<(), Violation> {
+    match &history.panic {
         Some(message) => {
             Err(Violation { breaks: None, reason: format!("the last step panics: {message}") })
         }
@@ -149,15 +334,17 @@ fn no_handler_panics(state: &State) -> Result<(), Violation> {
 
 // ANCHOR: consistency
 /// Checks that an answer contains every update that its client had seen before it asked.
-fn answer_is_consistent(Read { client, seen, answer }: &Read<'_>) -> Result<(), Violation> {
-    let Some(answer) = answer else { return Ok(()) };
-    match seen.iter().find(|update| !answer.contains(update)) {
-        Some(missing) => Err(Violation {
-            breaks: Some(CONSISTENCY),
-            reason: format!("{client:?} knows of update {missing}, but then reads {answer:?}"),
-        }),
-        None => Ok(()),
-    }
+fn answer_is_consistent(read: &Read<'_>, causes: &Causes) -> Result<(), Violation> {
+    let Read { client, seen, answer: Some(answer), .. } = read else { return Ok(()) };
+
+    let reason = if let Some(missing) = seen.iter().find(|update| !answer.contains(update)) {
+        format!("{client:?} knows of update {missing}, but then reads {answer:?}")
+    } else if let Some(mistake) = misplaced_update(answer, causes) {
+        format!("{client:?} reads {answer:?}, which has {mistake}")
+    } else {
+        return Ok(());
+    };
+    Err(Violation { breaks: Some(CONSISTENCY), reason })
 }
 // ANCHOR_END: consistency
 
@@ -167,68 +354,55 @@ fn value_is_in_causal_order(
     Transcript(applied): &Transcript,
     causes: &Causes,
 ) -> Result<(), Violation> {
-    for (index, update) in applied.iter().enumerate() {
-        let earlier = &applied[..index];
+    let Some(mistake) = misplaced_update(applied, causes) else { return Ok(()) };
+    Err(Violation { breaks: Some(CONVERGENCE), reason: format!("{id:?} has applied {mistake}") })
+}
+
+/// Describes the first update of a list that occurs twice, was never written, or precedes one of its causes.
+fn misplaced_update(updates: &[u8], causes: &Causes) -> Option<String> {
+    for (index, update) in updates.iter().enumerate() {
+        let earlier = &updates[..index];
         if earlier.contains(update) {
-            return Err(Violation {
-                breaks: Some(CONVERGENCE),
-                reason: format!("{id:?} has applied update {update} twice"),
-            });
+            return Some(format!("update {update} twice"));
         }
 
         let Some(causes) = causes.get(update) else {
-            return Err(Violation {
-                breaks: Some(CONVERGENCE),
-                reason: format!("{id:?} has applied update {update}, which nobody has written"),
-            });
+            return Some(format!("update {update}, which nobody has written"));
         };
         if let Some(cause) = causes.iter().find(|cause| !earlier.contains(cause)) {
-            return Err(Violation {
-                breaks: Some(CONVERGENCE),
-                reason: format!(
-                    "{id:?} has applied update {update} before its cause, update {cause}"
-                ),
-            });
+            return Some(format!("update {update} before its cause, update {cause}"));
         }
     }
-    Ok(())
+    None
 }
 
 /// Checks that every client finishes its script once the faults stop.
-fn requests_are_answered(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    if clients(model, state).all(|client| client.is_done()) {
-        return Ok(());
-    }
+fn requests_are_answered(model: &ClusterModel, run: &FairRun) -> Result<(), Violation> {
+    no_handler_panics(&run.end.history)?;
 
-    let FairRun { end, .. } = FairRun::new(model, state);
-    no_handler_panics(&end)?;
-    match clients(model, &end).find(|client| !client.is_done()) {
+    match clients(model, &run.end).find(|client| !client.is_done()) {
         Some(client) => Err(Violation {
-            breaks: Some(AVAILABILITY),
-            reason: format!("{:?} never finishes its script", client.id),
+            breaks: Some(PROGRESS),
+            reason: diagnosis::stuck_client(model, &client, &run.end),
         }),
         None => Ok(()),
     }
 }
 
 /// Checks that once the faults stop, every replica applies every update, gossip ends, and the logs empty.
-fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    let FairRun { actions, end, is_endless, .. } = FairRun::new(model, state);
-    no_handler_panics(&end)?;
+fn replicas_converge(model: &ClusterModel, run: &FairRun) -> Result<(), Violation> {
+    let FairRun { actions, end, is_endless, .. } = run;
 
-    // The search already checks safety in every state within its bounds. Check it here only if the
-    // continuation can exceed those bounds, by using more retries or links.
-    if state.history.clients_retry || model.cluster.has(Feature::OneWayLinks) {
-        check_safety(model, &end)?;
-    }
+    // A continuation can exceed the bounds of the search, by using more retries or links.
+    check_safety(model, end)?;
 
     // A client that waits forever violates another property, and may not have sent all of its updates.
     let mut updates = BTreeSet::new();
-    updates.extend(clients(model, &end).flat_map(|client| client.finished_updates()));
-    updates.extend(replicas(&end).flat_map(|(_, replica)| &replica.value().0));
-    for (id, replica) in replicas(&end) {
+    updates.extend(clients(model, end).flat_map(|client| client.finished_updates()));
+    updates.extend(replicas(end).flat_map(|(_, replica)| &replica.value().0));
+    for (id, replica) in replicas(end) {
         if let Some(&missing) = updates.iter().find(|update| !replica.value().0.contains(update)) {
-            let cause = diagnosis::unapplied_update(&end, id, missing);
+            let cause = diagnosis::unapplied_update(end, id, missing);
             return Err(Violation {
                 breaks: Some(CONVERGENCE),
                 reason: format!("{id:?} never applies update {missing}.\n{cause}"),
@@ -236,17 +410,17 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violatio
         }
     }
 
-    if is_endless && clients(model, &end).all(|client| client.is_done()) {
-        let cause = diagnosis::endless_gossip(&actions, &end);
+    if *is_endless && clients(model, end).all(|client| client.is_done()) {
+        let cause = diagnosis::endless_gossip(actions, end);
         return Err(Violation {
             breaks: Some(QUIESCENCE),
             reason: format!("the replicas have all updates, but never stop gossiping.\n{cause}"),
         });
     }
-    for (id, replica) in replicas(&end) {
+    for (id, replica) in replicas(end) {
         if let Some(record) = replica.log().next() {
             let key = record.key();
-            let cause = diagnosis::knowledge(&end, id);
+            let cause = diagnosis::knowledge(end, id);
             return Err(Violation {
                 breaks: Some(QUIESCENCE),
                 reason: format!("{id:?} never discards the record {key:?}.\n{cause}"),
@@ -257,9 +431,7 @@ fn replicas_converge(model: &ClusterModel, state: &State) -> Result<(), Violatio
 }
 
 /// Returns the durable state of each replica.
-pub(crate) fn replicas(
-    state: &State,
-) -> impl Iterator<Item = (ReplicaId, &DurableState<Transcript>)> {
+pub fn replicas(state: &State) -> impl Iterator<Item = (ReplicaId, &DurableState<Transcript>)> {
     (0..).map(ReplicaId).zip(state.actor_states.iter().filter_map(|actor| actor.replica()))
 }
 
@@ -296,25 +468,12 @@ impl Client<'_> {
             && front_end.in_flight.is_empty()
     }
 
-    /// Returns all that [`Causality`] will still need of the client's answers: the updates that it had read
-    /// before each line, apart from the reads that are already judged.
-    pub fn relevant_answers(&self) -> impl Hash {
-        let mut answers = self.state.answers.iter();
-        let mut read = BTreeSet::<u8>::new();
-        let mut read_before = Vec::new();
-        for line in self.script {
-            if script::is_read(line)
-                && let Some(answer) = answers.next()
-            {
-                read.extend(answer);
-            } else {
-                read_before.push(read.clone());
-            }
-        }
-
-        // If a faulty client tells this one too early, its later answers can make ours wrong.
-        let listens = self.script.iter().any(|line| matches!(line, Line::Listen));
-        (read_before, listens.then_some(&self.state.answers))
+    /// Returns whether another client's message has arrived. A script that ends with `listen` does not show
+    /// this, so it counts as having arrived there.
+    fn has_been_told(&self) -> bool {
+        let listen = self.script.iter().position(|line| matches!(line, Line::Listen));
+        let next_line = self.state.next_line;
+        listen.is_some_and(|index| next_line > index + 1 || next_line == self.script.len())
     }
 
     /// Returns the updates that the client has made, and for which its front end no longer waits.
@@ -345,53 +504,101 @@ pub(crate) struct Causality<'a> {
 }
 
 /// For each update of the scripts, the updates that its client had seen before.
-type Causes = BTreeMap<u8, BTreeSet<u8>>;
+type Causes = BTreeMap<u8, Updates>;
 
 /// A query, with the updates that its client had seen before, and its answer if that has arrived.
 pub(crate) struct Read<'a> {
     pub client: ClientId,
-    pub seen: BTreeSet<u8>,
+    /// The updates that the answer must contain.
+    pub seen: Updates,
+    /// The updates for which the query may wait. There can be more of these, because a front end learns of
+    /// another client's message when it arrives, even if the script has not reached its `listen` yet.
+    pub known: Updates,
     pub answer: Option<&'a Vec<u8>>,
+}
+
+/// What a client passes on with a `tell`. [`Read`] explains the two sets.
+#[derive(Clone, Copy, Default)]
+struct Told {
+    seen: Updates,
+    known: Updates,
 }
 
 impl<'a> Causality<'a> {
     pub fn new(model: &'a ClusterModel, state: &'a State) -> Self {
         let mut causality = Self::default();
-        let mut told = BTreeMap::<ClientId, BTreeSet<u8>>::new();
+        let mut told = BTreeMap::<ClientId, Told>::new();
 
-        for Client { id: client, script, state } in clients(model, state) {
-            let mut answers = state.answers.iter();
-            let mut seen = BTreeSet::new();
-            let mut heard = BTreeSet::new();
+        for client in clients(model, state) {
+            let message = told.get(&client.id).copied();
+            let early = message.filter(|_| client.has_been_told()).unwrap_or_default().known;
+            let mut answers = client.state.answers.iter();
+            let mut seen = Updates::default();
+            let mut heard = Updates::default();
 
-            for line in script {
+            for line in client.script {
                 let Line::Send { request, .. } = line else {
-                    heard.clone_from(told.get(&client).expect("an earlier client tells this one"));
-                    seen.extend(&heard);
+                    heard = message.expect("an earlier client tells this one").seen;
+                    seen = seen.union(heard);
                     continue;
                 };
                 match request {
                     Request::Update(update) => {
-                        causality.causes.insert(*update, seen.clone());
+                        causality.causes.insert(*update, seen);
                         seen.insert(*update);
                     }
                     Request::Independent(update) => {
                         // An independent update does not wait for its client's earlier requests, so it
                         // depends only on what other clients have told this one.
-                        causality.causes.insert(*update, heard.clone());
+                        causality.causes.insert(*update, heard);
                         seen.insert(*update);
                     }
                     Request::Query(()) => {
                         let answer = answers.next();
-                        causality.reads.push(Read { client, seen: seen.clone(), answer });
-                        seen.extend(answer.into_iter().flatten());
+                        let known = seen.union(early);
+                        causality.reads.push(Read { client: client.id, seen, known, answer });
+                        answer.into_iter().flatten().for_each(|update| seen.insert(*update));
                     }
                     Request::Tell { to, .. } => {
-                        told.insert(*to, seen.clone());
+                        told.insert(*to, Told { seen, known: seen.union(early) });
                     }
                 }
             }
         }
         causality
     }
+}
+
+/// A set of updates, with one bit for each number that a script can write. The search makes millions of them.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct Updates([u64; 4]);
+
+impl Updates {
+    pub fn contains(&self, update: u8) -> bool {
+        self.0[usize::from(update / 64)] & (1 << (update % 64)) != 0
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = u8> {
+        ones(&self.0).map(|update| update as u8)
+    }
+
+    fn insert(&mut self, update: u8) {
+        self.0[usize::from(update / 64)] |= 1 << (update % 64);
+    }
+
+    fn union(self, other: Self) -> Self {
+        Self(std::array::from_fn(|word| self.0[word] | other.0[word]))
+    }
+}
+
+/// Returns the positions of the bits that are set, in ascending order.
+pub(crate) fn ones(words: &[u64]) -> impl Iterator<Item = usize> {
+    words.iter().enumerate().flat_map(|(index, &word)| {
+        let mut rest = word;
+        std::iter::from_fn(move || {
+            let bit = (rest != 0).then(|| rest.trailing_zeros() as usize)?;
+            rest &= rest - 1;
+            Some(64 * index + bit)
+        })
+    })
 }

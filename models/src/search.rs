@@ -11,10 +11,12 @@ use crate::{
     diagnosis,
     fair_run::FairRun,
     model::{Action, ClusterModel, State},
-    properties::{AVAILABILITY, PROPERTIES, Property, Violation},
+    properties::{self, Finding, PROGRESS},
 };
-use stateright::{Checker, HasDiscoveries, Model, UniformChooser, actor::Id};
-use std::{fmt, net::SocketAddr, sync::atomic::Ordering::Relaxed, thread, time::Duration};
+use stateright::{
+    Checker, CheckerBuilder, Chooser, Expectation, HasDiscoveries, Model, UniformChooser, actor::Id,
+};
+use std::{fmt, hash::Hash, sync::atomic::Ordering::Relaxed, thread, time::Duration};
 
 /// A compact search that needs more steps than this is preceded by random runs.
 const QUICK_STEPS_MAX: usize = 100_000;
@@ -39,8 +41,8 @@ pub enum Outcome {
     Holds,
     /// A property is violated.
     Violated(Box<Counterexample>),
-    /// All properties hold, but the situation of the witness never occurs.
-    Vacuous,
+    /// No property is violated, but the situation with this name never occurs.
+    Vacuous(&'static str),
     /// The search has given up, so nothing is known.
     Unfinished(Obstacle),
 }
@@ -54,6 +56,8 @@ pub enum Obstacle {
     EndlessRun,
     /// The memory is nearly full.
     Memory,
+    /// Different states have the same hash, so stateright would skip some of them.
+    IncompleteHash,
     /// A handler does not return.
     Hang,
     /// Code outside the handlers has panicked.
@@ -62,11 +66,9 @@ pub enum Obstacle {
 
 /// A run to a violation. `Display` prints its steps, and the reasons why it is wrong.
 pub struct Counterexample {
-    /// The violated property.
-    pub property: &'static Property,
-    /// The mistakes at the end of the run. There are several if it violates further properties.
-    pub violations: Vec<Violation>,
-    /// Whether a search has shown that no run with fewer steps violates a property.
+    /// The properties that the run violates. There is at least one.
+    pub findings: Vec<Finding>,
+    /// Whether a search has shown that the model has no counterexample with fewer steps.
     pub is_shortest: bool,
     model: ClusterModel,
     /// The steps that stateright has found. For a liveness property, the continuation follows them.
@@ -81,25 +83,74 @@ pub(crate) struct Step {
     pub state: State,
 }
 
-/// Searches all states of a model breadth first, stopping at the first violation.
+/// Searches all states of a model breadth first, stopping at the first violation. Panics unless the model
+/// passes [`properties::validate`].
 pub fn search(model: &ClusterModel) -> Report {
-    if model.is_compact {
-        match search_compact(model) {
-            Ok(report) => return report,
-            Err(reason) => model.progress.broken_assumption.get_or_init(|| reason),
-        };
+    prepare(model);
+    let assumptions = &model.progress.assumptions;
+
+    let mut report = search_some_form(model);
+    if matches!(report.outcome, Outcome::Holds | Outcome::Vacuous(_))
+        && assumptions.has_unexpected_response.load(Relaxed)
+    {
+        model.progress.delays_responses.store(true, Relaxed);
+        report = search_some_form(model);
     }
 
+    // A counterexample is real even if the search has skipped states, but no other result is.
+    if assumptions.has_incomplete_hash.load(Relaxed) {
+        match &mut report.outcome {
+            Outcome::Violated(run) => run.is_shortest = false,
+            outcome => *outcome = Outcome::Unfinished(Obstacle::IncompleteHash),
+        }
+    }
+    report
+}
+
+/// Makes a model show every state that its properties could tell apart.
+pub(crate) fn prepare(model: &ClusterModel) {
+    if let Err(error) = properties::validate(model) {
+        panic!("{error}");
+    }
+    if properties::first_on_whole_state(model).is_some() {
+        model.progress.delays_responses.store(true, Relaxed);
+    }
+}
+
+fn search_some_form(model: &ClusterModel) -> Report {
+    if !model.is_compact {
+        return search_plain(model);
+    }
+
+    match search_compact(model) {
+        Ok(report) => report,
+        Err(reason) => {
+            model.progress.plain_form_reason.get_or_init(|| reason);
+
+            // The cluster was chosen for a faster form, so the plain one may never get deep.
+            let random = random_runs(model, model.clone(), EffectiveActions(model.clone()));
+            match Counterexample::from_checker(&random) {
+                Some(found) => Report { states: 0, outcome: shorten_briefly(model, found) },
+                None => search_plain(model),
+            }
+        }
+    }
+}
+
+fn search_plain(model: &ClusterModel) -> Report {
     let checker = run_checker(model, model.cluster.run_length_max());
     let states = checker.unique_state_count();
 
+    let mut situations = model.properties();
+    situations.retain(|property| property.expectation == Expectation::Sometimes);
     let outcome = if let Some(found) = Counterexample::from_checker(&checker) {
         drop(checker);
         Outcome::Violated(Box::new(shorten(model, found)))
     } else if let Some(obstacle) = obstacle(model, &checker) {
         Outcome::Unfinished(obstacle)
-    } else if checker.discovery(model.cluster.witness.name).is_none() {
-        Outcome::Vacuous
+    } else if let Some(missed) = situations.iter().find(|one| checker.discovery(one.name).is_none())
+    {
+        Outcome::Vacuous(missed.name)
     } else {
         Outcome::Holds
     };
@@ -107,27 +158,25 @@ pub fn search(model: &ClusterModel) -> Report {
 }
 
 /// Searches the [compact form](crate::compact) of a model. Fails with the reason if only the plain form can
-/// judge these actors.
-fn search_compact(model: &ClusterModel) -> Result<Report, &'static str> {
+/// judge it.
+fn search_compact(model: &ClusterModel) -> Result<Report, String> {
+    if let Some(name) = properties::first_on_whole_state(model) {
+        return Err(format!("the property \"{name}\" may look at the whole state"));
+    }
+
     let compact = CompactModel::new(model);
-    let limited_to = |steps_max| {
-        let checker = compact.clone().checker().finish_when(HasDiscoveries::AnyFailures);
-        checker.target_max_depth(model.cluster.run_length_max() + 1).target_state_count(steps_max)
-    };
+    let search_up_to =
+        |steps_max| wait(model, limited(model, compact.clone(), steps_max).spawn_bfs());
 
     let quick_steps = model.steps_max.min(QUICK_STEPS_MAX);
-    let mut checker = wait(model, limited_to(quick_steps).spawn_bfs());
+    let mut checker = search_up_to(quick_steps);
     let mut found = checker.discoveries();
 
     // Random runs come before a long search, because that can fill the memory before it gets deep.
     if found.is_empty() && checker.state_count() >= quick_steps {
-        let random = limited_to(RANDOM_STEPS).spawn_simulation(/* seed */ 1, UniformChooser).join();
-        found = random.discoveries();
-        if found.is_empty() {
-            model.progress.random_steps.store(random.state_count(), Relaxed);
-        }
+        found = random_runs(model, compact.clone(), UniformChooser).discoveries();
         if found.is_empty() && checker.state_count() < model.steps_max {
-            checker = wait(model, limited_to(model.steps_max).spawn_bfs());
+            checker = search_up_to(model.steps_max);
             found = checker.discoveries();
         }
     }
@@ -137,16 +186,69 @@ fn search_compact(model: &ClusterModel) -> Result<Report, &'static str> {
         drop(checker);
         let found = Counterexample::confirm(model, &compact.plain_run(&path.into_actions()))
             .ok_or("the plain form does not confirm its counterexample")?;
-        let limited = ClusterModel { steps_max: SHORTENING_STEPS_MAX, ..model.clone() };
-        Outcome::Violated(Box::new(shorten(&limited, found)))
+        shorten_briefly(model, found)
     } else if let Some(obstacle) = obstacle(model, &checker) {
         Outcome::Unfinished(obstacle)
-    } else if let Some(reason) = compact.broken_assumption() {
-        return Err(reason);
+    } else if compact.has_irregular_choice() {
+        return Err("the choice of a replica does not just send it one request".into());
     } else {
         Outcome::Holds
     };
     Ok(Report { states, outcome })
+}
+
+/// Prepares a search of one form of a model, which stops at the first violation or after this many steps.
+fn limited<M>(model: &ClusterModel, form: M, steps_max: usize) -> CheckerBuilder<M>
+where
+    M: Model<State: Hash + Send + Sync> + Send + Sync + 'static,
+{
+    let checker = form.checker().finish_when(HasDiscoveries::AnyFailures);
+    checker.target_max_depth(model.cluster.run_length_max() + 1).target_state_count(steps_max)
+}
+
+/// Makes some random runs in one form of a model.
+fn random_runs<M, C: Chooser<M>>(
+    model: &ClusterModel,
+    form: M,
+    chooser: C,
+) -> impl Checker<M> + use<M, C>
+where
+    M: Model + Send + Sync + 'static,
+    M::State: Hash + Clone + PartialEq + Send + Sync,
+    M::Action: Clone + PartialEq,
+{
+    let checker = limited(model, form, RANDOM_STEPS);
+    let checker = checker.spawn_simulation(/* seed */ 1, chooser).join();
+    model.progress.random_steps.store(checker.state_count(), Relaxed);
+    checker
+}
+
+/// Chooses at random among the actions of the plain form that have an effect. After any other one, stateright
+/// would report a wrong path.
+#[derive(Clone)]
+struct EffectiveActions(ClusterModel);
+
+impl Chooser<ClusterModel> for EffectiveActions {
+    type State = <UniformChooser as Chooser<ClusterModel>>::State;
+
+    fn new_state(&self, seed: u64) -> Self::State {
+        Chooser::<ClusterModel>::new_state(&UniformChooser, seed)
+    }
+
+    fn choose_initial_state(&self, _: &mut Self::State, _: &[State]) -> usize {
+        0
+    }
+
+    fn choose_action(&self, random: &mut Self::State, state: &State, actions: &[Action]) -> usize {
+        let count = actions.len();
+        let first = Chooser::<ClusterModel>::choose_action(&UniformChooser, random, state, actions);
+
+        // If no action has an effect, the run ends whichever we choose.
+        let mut indexes = (first..count).chain(0..first);
+        indexes
+            .find(|&index| self.0.next_state(state, actions[index].clone()).is_some())
+            .unwrap_or(0)
+    }
 }
 
 /// Returns the limit that a search has met, if any.
@@ -160,10 +262,10 @@ fn obstacle<M: Model>(model: &ClusterModel, checker: &impl Checker<M>) -> Option
     }
 }
 
-/// Serves stateright's explorer until the process ends. Panics if it cannot listen at this address.
-pub fn explore(model: ClusterModel, address: SocketAddr) {
-    let steps_max = model.steps_max;
-    model.checker().target_state_count(steps_max).serve(address);
+/// Shortens a counterexample in a cluster that may be too large for the plain form.
+fn shorten_briefly(model: &ClusterModel, found: Counterexample) -> Outcome {
+    let limited = ClusterModel { steps_max: SHORTENING_STEPS_MAX, ..model.clone() };
+    Outcome::Violated(Box::new(shorten(&limited, found)))
 }
 
 /// Stateright keeps the last path that it has found, which need not be the shortest. So search again, with a
@@ -172,7 +274,9 @@ fn shorten(model: &ClusterModel, mut found: Counterexample) -> Counterexample {
     loop {
         let checker = run_checker(model, found.searched);
         let Some(shorter) = Counterexample::from_checker(&checker) else {
-            found.is_shortest = checker.state_count() < model.steps_max;
+            // The search has not counted the steps of a continuation, and another one may have fewer.
+            let has_continuation = found.steps.len() > found.searched;
+            found.is_shortest = checker.state_count() < model.steps_max && !has_continuation;
             return found;
         };
         found = shorter;
@@ -203,61 +307,74 @@ fn wait<M: Model, C: Checker<M>>(model: &ClusterModel, checker: C) -> C {
 }
 
 impl Counterexample {
+    /// Returns the name of the first property that the run violates.
+    pub fn property(&self) -> &'static str {
+        self.findings[0].property
+    }
+
+    /// Returns the shortest of the counterexamples that a search has found, for any property.
     fn from_checker(checker: &impl Checker<ClusterModel>) -> Option<Self> {
-        let found = PROPERTIES.iter().filter_map(|property| {
-            Some(Self::new(
-                checker.model(),
-                property,
-                checker.discovery(property.name)?.into_actions(),
-            ))
-        });
-        found.min_by_key(|counterexample| counterexample.searched)
+        let model = checker.model();
+        let mut runs = Vec::new();
+        for property in model.properties() {
+            if property.expectation != Expectation::Sometimes {
+                runs.extend(checker.discovery(property.name).map(|path| path.into_actions()));
+            }
+        }
+
+        let shortest = runs.into_iter().min_by_key(Vec::len)?;
+        Some(Self::confirm(model, &shortest).expect("a property depends only on the state"))
     }
 
     /// Returns a run up to its first violation, if it has one.
     fn confirm(model: &ClusterModel, actions: &[Action]) -> Option<Self> {
         let mut state = model.init_states().remove(0);
-        let mut length = 0;
-        loop {
-            let is_violated = |property: &&Property| property.check(model, &state).is_err();
-            if let Some(property) = PROPERTIES.iter().find(is_violated) {
-                return Some(Self::new(model, property, actions[..length].to_vec()));
-            }
-
-            state = model.next_state(&state, actions.get(length)?.clone())?;
-            length += 1;
-        }
-    }
-
-    fn new(model: &ClusterModel, property: &'static Property, actions: Vec<Action>) -> Self {
         let mut run = Self {
-            property,
-            violations: Vec::new(),
+            findings: properties::findings(model, &state),
             is_shortest: false,
             model: model.clone(),
             steps: Vec::new(),
-            searched: actions.len(),
+            searched: 0,
         };
-        for action in actions {
-            run.take(action);
-        }
-        let last = run.state_before(run.steps.len());
 
-        if property.is_eventual() {
-            // End the continuation at the first step that violates a safety property, and report that
-            // property instead. The steps after it would only distract the reader.
-            for action in FairRun::new(model, &last).actions {
-                let state = run.take(action);
-                let mut safety = PROPERTIES.iter().filter(|property| !property.is_eventual());
-                if let Some(violated) = safety.find(|safe| safe.check(model, &state).is_err()) {
-                    run.property = violated;
-                    run.find_violations(&state);
-                    return run;
-                }
+        while run.findings.is_empty() {
+            state = run.take(actions.get(run.searched)?.clone());
+            run.findings = properties::findings(model, &state);
+            run.searched += 1;
+        }
+
+        // The run ends here if the first violation needs no continuation.
+        if run.findings[0].is_eventual {
+            run.add_continuation(&state);
+        } else {
+            run.findings.retain(|finding| !finding.is_eventual);
+        }
+        Some(run)
+    }
+
+    /// Appends the continuation from the last state, in which a liveness property fails.
+    fn add_continuation(&mut self, last: &State) {
+        let continuation = FairRun::of(&self.model, last).expect("a property has judged it");
+
+        // End at the first step that violates a safety property, and report that property instead. The steps
+        // after it would only distract the reader.
+        for action in &continuation.actions {
+            let state = self.take(action.clone());
+            if properties::check_safety(&self.model, &state).is_err() {
+                self.findings = properties::findings(&self.model, &state);
+                self.findings.retain(|finding| !finding.is_eventual);
+                return;
             }
         }
-        run.find_violations(&last);
-        run
+
+        for Finding { violation, .. } in &mut self.findings {
+            if violation.breaks == Some(PROGRESS)
+                && let Some(reason) =
+                    diagnosis::stuck_request(&self.model, &self.steps, &continuation.end)
+            {
+                violation.reason = reason;
+            }
+        }
     }
 
     /// Appends a step, and returns the state after it.
@@ -276,29 +393,13 @@ impl Counterexample {
         }
     }
 
-    /// Checks all safety properties, or all liveness properties, because one mistake can violate several. For
-    /// example, a query waits forever because its replica never converges.
-    fn find_violations(&mut self, state: &State) {
-        let end = self.state_before(self.steps.len());
-
-        for property in &PROPERTIES {
-            if property.is_eventual() == self.property.is_eventual()
-                && let Err(mut violation) = property.check(&self.model, state)
-            {
-                if violation.breaks == Some(AVAILABILITY)
-                    && let Some(reason) = diagnosis::stuck_request(&self.model, &self.steps, &end)
-                {
-                    violation.reason = reason;
-                }
-                self.violations.push(violation);
-            }
-        }
-    }
-
-    /// Returns the part of a URL that opens this run in stateright's explorer, such as `#/steps/0/2/1`. It
-    /// ends early if the continuation needs more retries than the model offers.
+    /// Returns the part of a URL that opens this run in stateright's explorer, such as `#/steps/0/2/1`.
+    ///
+    /// The model may not offer all steps of a continuation, for example its retries. The link then ends at
+    /// the last state in which the explorer can show the violation.
     pub fn url_fragment(&self) -> String {
         let mut fragment = String::from("#/steps/0");
+        let mut violating = fragment.clone();
 
         for (index, step) in self.steps.iter().enumerate() {
             let mut offered = Vec::new();
@@ -308,8 +409,11 @@ impl Counterexample {
             };
 
             fragment += &format!("/{choice}");
+            if !properties::findings(&self.model, &step.state).is_empty() {
+                violating.clone_from(&fragment);
+            }
         }
-        fragment
+        violating
     }
 }
 
@@ -331,14 +435,15 @@ impl fmt::Display for Counterexample {
                 }
             }
         }
-        if self.property.is_eventual() && self.steps.len() == self.searched {
+        if self.findings[0].is_eventual && self.steps.len() == self.searched {
             writeln!(
                 f,
                 "     From here on, nothing happens: no message is in flight, and no timer sends one."
             )?;
         }
 
-        let reasons: Vec<_> = self.violations.iter().map(|violation| &*violation.reason).collect();
+        let reasons: Vec<_> =
+            self.findings.iter().map(|finding| &*finding.violation.reason).collect();
         write!(f, "\nWhy: {}.", reasons.join(".\n").replace('\n', "\n     "))
     }
 }

@@ -56,6 +56,24 @@ pub(crate) const TOLD_CLIENT_WAITS: Witness = Witness {
     },
 };
 
+pub(crate) const STRANGERS_UPDATE: Witness = Witness {
+    name: "a client carries a stranger's update to a third replica",
+    occurs: |_, state| {
+        waiting_queries(state).any(|(at, query)| at == ReplicaId(2) && query.client == ClientId(1))
+    },
+};
+
+pub(crate) const READ_BESIDE_BLOCKED_RECORD: Witness = Witness {
+    name: "a replica answers while its log is ahead of its value",
+    occurs: |_, state| {
+        state.network.iter_deliverable().any(|sent| {
+            let Message::QueryReply { answer, .. } = &sent.msg.0 else { return false };
+            let replica = state.actor_states[usize::from(sent.src)].replica();
+            !answer.is_empty() && replica.is_some_and(|replica| replica.pending_count() > 0)
+        })
+    },
+};
+
 pub(crate) const LARGE_COUNT: Witness = Witness {
     name: "a query waits for an update whose number needs 33 bits",
     occurs: |_, state| {

@@ -175,17 +175,20 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures):
     assert all(name.startswith(explorer.base) for name in loaded.split()), loaded
 
 
-def stateright_shows_a_counterexample(page, program, pictures):
-    explorer = Explorer(program, "--seeded-bug", "answers too early", addresses=1)
-    try:
-        page.look(1280, 960)
-        page.open(explorer.stateright)
-        page.wait("document.body.innerText.includes('replicas eventually apply')")
-        page.wait("document.body.innerText.includes('answers [[]]')")
-        if pictures:
-            page.picture(os.path.join(pictures, "stateright.png"))
-    finally:
-        explorer.close()
+def stateright_shows_each_kind_of_violation(page, program, pictures):
+    for name, bug, reason in [("stateright", "answers too early", "but then reads []"),
+                              ("stateright-availability", "answers once all replicas", "holds back the query"),
+                              ("stateright-liveness", "assumes that sent messages arrive", "waits forever")]:
+        explorer = Explorer(program, "--seeded-bug", bug, addresses=1)
+        try:
+            page.look(1280, 700)
+            page.open(explorer.stateright)
+            for text in ["replicas eventually apply", "VIOLATED", reason, "executed operation table"]:
+                page.wait(f"document.body.innerText.includes('{text}')")
+            if pictures:
+                page.picture(os.path.join(pictures, f"{name}.png"))
+        finally:
+            explorer.close()
 
 
 def main():
@@ -206,7 +209,7 @@ def main():
         strangers_are_turned_away(explorer)
         it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures)
         equal(page.problems, [])
-        stateright_shows_a_counterexample(page, os.path.join(directory, "check"), pictures)
+        stateright_shows_each_kind_of_violation(page, os.path.join(directory, "check"), pictures)
         print("ok files, example runs, strangers, a phone, stateright's own")
     finally:
         page.close()

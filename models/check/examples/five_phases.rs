@@ -7,7 +7,7 @@ use chinwag_models::{
     seeded_bugs::Variant,
     test_cluster::{Hook, Packet, TestCluster},
 };
-use chinwag_proto::{Sender, causal::ReplicaId, membership::Membership};
+use chinwag_proto::{Sender, actor::ActorState, causal::ReplicaId, membership::Membership};
 
 const RM0: ReplicaId = ReplicaId(0);
 const RM1: ReplicaId = ReplicaId(1);
@@ -41,21 +41,7 @@ fn main() {
 }
 
 fn print_tables(cluster: &Cluster, id: ReplicaId) {
-    let replica = cluster.replica(id);
-    let volatile = &cluster.state(id).causal;
-    let log: Vec<_> = replica.log().collect();
-    let executed: Vec<_> = replica.executed().map(|(request, _)| request).collect();
-
-    println!("   {id:?} now has:");
-    println!("     value                     {:?}", replica.value().0);
-    println!("     value timestamp           {:?}", replica.value_ts());
-    println!("     update log                {log:?}");
-    println!("     replica timestamp         {:?}", replica.replica_ts());
-    println!("     executed operation table  {executed:?}");
-    println!("     timestamp table           {:?}", volatile.timestamp_table);
-    for (request, query) in &volatile.waiting {
-        println!("     waiting query             {request:?} after {:?}", query.prev);
-    }
+    println!("{id:?} now has:\n{:#?}", ActorState::Replica(cluster.state(id).clone()));
 }
 
 /// Prints each message when it arrives.

@@ -14,6 +14,7 @@ mod watch;
 use chinwag_models::{
     clusters::{CLUSTERS, Cluster, Feature},
     model::ClusterModel,
+    properties,
     seeded_bugs::{
         self, Variant,
         causal::{self, Effect},
@@ -52,11 +53,11 @@ Requests, for --client. The first client is fe0, and the replicas are rm0, rm1 a
 /// Maximum number of steps in a compact search, which then takes about a gigabyte.
 const COMPACT_STEPS_MAX: usize = 10_000_000;
 
-/// Maximum number of steps in a search with `--plain` or `--in-flight`, which can take minutes and
-/// gigabytes.
+/// Maximum number of steps in a search with `--plain`, `--in-flight` or a reader's own property, which can
+/// take minutes and gigabytes.
 const WIDER_STEPS_MAX: usize = 50_000_000;
 
-/// Verifies with stateright that clients get a consistent service, and that replicas converge.
+/// Verifies with stateright that clients get a consistent and available service, and that replicas converge.
 #[derive(Parser)]
 #[command(name = "check", version, after_help = EXAMPLES, args_conflicts_with_subcommands = true)]
 struct Cli {
@@ -96,7 +97,7 @@ struct ModelOptions {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
     /// Give up after trying N steps in one model [default: 10000000 for a cluster of your own, 50000000
-    /// with --plain or for a model with --in-flight]
+    /// with --plain, with a property of your own, or for a model with --in-flight]
     #[arg(long, value_name = "N")]
     steps_max: Option<NonZeroUsize>,
     #[command(flatten)]
@@ -199,7 +200,13 @@ impl ModelOptions {
         } else if self.model.is_empty() {
             CLUSTERS.to_vec()
         } else {
-            self.model.iter().map(|name| find_cluster(name)).collect::<Result<_>>()?
+            let mut named = Vec::new();
+            for (index, name) in self.model.iter().enumerate() {
+                if !self.model[..index].contains(name) {
+                    named.push(find_cluster(name)?);
+                }
+            }
+            named
         };
 
         let models = clusters.into_iter().map(|cluster| {
@@ -210,14 +217,17 @@ impl ModelOptions {
             }
             if let Some(steps_max) = self.steps_max {
                 model.steps_max = steps_max.get();
+            } else if properties::first_on_whole_state(&model).is_some() {
+                model.steps_max = WIDER_STEPS_MAX;
             } else if model.is_compact {
                 model.steps_max = COMPACT_STEPS_MAX;
             } else if own_cluster.is_some() || self.in_flight.is_some() {
                 model.steps_max = WIDER_STEPS_MAX;
             }
-            model
+            properties::validate(&model)?;
+            Ok(model)
         });
-        Ok(models.collect())
+        models.collect()
     }
 
     /// Formats all options except `--model` as arguments, to append to a suggested command.

@@ -11,7 +11,7 @@ struct Entry {
 #[rustfmt::skip]
 const ENTRIES: &[Entry] = &[
     Entry { marker: "", example: "rm1, fe0", meaning: "replica manager 1, and the front end of client 0" },
-    Entry { marker: "", example: "[2,0]", meaning: "a timestamp: the first two updates that rm0 has accepted, and none of rm1" },
+    Entry { marker: "", example: "[2,0]", meaning: "a timestamp: it stands for the updates whose own timestamps are at most [2,0]" },
     Entry { marker: ": update ", example: "update fe0#0 7 after [2,0]", meaning: "request 0 of fe0 writes 7, and depends on the updates in [2,0]" },
     Entry { marker: ": reply ", example: "reply fe0#0 at [3,0]", meaning: "that update is accepted, with the timestamp [3,0]" },
     Entry { marker: ": query ", example: "query fe0#1 () after [3,0]", meaning: "request 1 of fe0 reads, and must see the updates in [3,0]" },
@@ -23,7 +23,7 @@ const ENTRIES: &[Entry] = &[
     Entry { marker: "(asks)", example: "(asks)", meaning: "the sender asks for gossip in return, as an acknowledgement" },
     Entry { marker: ": pull ", example: "pull beyond [1,0]", meaning: "the sender has [1,0], and asks for all further records" },
     Entry { marker: ": value ", example: "value [7] at [3,0]", meaning: "the applied updates in their order, and the value timestamp" },
-    Entry { marker: ": value ", example: "log [rm0:3] at [3,0]", meaning: "the records in the update log, and the replica timestamp" },
+    Entry { marker: ": value ", example: "log [rm0:3] at [3,0]", meaning: "the update log, and the replica timestamp, which counts records without gaps" },
     Entry { marker: ": value ", example: "executed [fe0#0]", meaning: "the executed operation table" },
     Entry { marker: ": value ", example: "table [[3,0], [0,0]]", meaning: "the timestamp table: what each replica is known to have" },
 ];

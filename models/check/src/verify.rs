@@ -4,10 +4,12 @@
 use crate::{Exit, Result, notation, own_cluster, watch};
 use chinwag_models::{
     clusters::{CLUSTERS, Cluster},
+    explorer,
     model::ClusterModel,
-    properties::PROMISES,
-    search::{self, Counterexample, Obstacle, Outcome, Report},
+    properties::{self, CONSISTENCY, GUARANTEES, Guarantee},
+    search::{Counterexample, Obstacle, Outcome, Report},
 };
+use stateright::{Model, actor::LossyNetwork};
 use std::{
     io::{self, Write},
     net::{Ipv4Addr, SocketAddr, TcpListener},
@@ -38,37 +40,86 @@ pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
     match &outcome {
         Outcome::Holds => {}
         Outcome::Violated(run) => print_counterexample(cluster, run, arguments)?,
-        Outcome::Vacuous => {
+        Outcome::Vacuous(name) if *name == cluster.witness.name => {
             writeln!(out, "\nThis model never reaches its situation, so it shows nothing.")?
         }
+        Outcome::Vacuous(name) => writeln!(out, "\nNo state of this model satisfies \"{name}\".")?,
         Outcome::Unfinished(obstacle) => writeln!(out, "\n{}", explain(*obstacle, model))?,
     }
 
-    print_guarantees(&outcome)?;
-    print_verdict(cluster, &outcome, models.len())
+    print_guarantees(models, &outcome)?;
+    print_own_properties(model, &outcome)?;
+    print_verdict(model, &outcome, models.len())
 }
 
-fn print_guarantees(outcome: &Outcome) -> Result<()> {
+fn print_guarantees(models: &[ClusterModel], outcome: &Outcome) -> Result<()> {
     let mut out = io::stdout();
+    let has_read = models.iter().any(|model| model.cluster.has_read());
 
     writeln!(out, "\nThe guarantees of the gossip architecture:")?;
-    for promise in PROMISES {
+    for guarantee in &GUARANTEES {
+        let text = guarantee.text;
         let is_broken = |run: &Counterexample| {
-            run.violations.iter().any(|violation| violation.breaks == Some(promise))
+            run.findings.iter().any(|finding| finding.violation.breaks == Some(text))
         };
-        let verdict = match outcome {
-            Outcome::Holds => "HOLDS",
-            Outcome::Violated(run) if is_broken(run) => "FAILS",
-            Outcome::Violated(_) | Outcome::Vacuous | Outcome::Unfinished(_) => "UNKNOWN",
-        };
-        writeln!(out, "  {verdict:<7} {promise}")?;
+
+        if let Some(name) = missing_property(&models[0], guarantee) {
+            writeln!(
+                out,
+                "  SKIPPED {text} (not judged, because the property \"{name}\" is missing)"
+            )?;
+        } else if text == CONSISTENCY && !has_read {
+            writeln!(out, "  SKIPPED {text} (not judged, because no client reads)")?;
+        } else {
+            let fails = matches!(outcome, Outcome::Violated(run) if is_broken(run));
+            writeln!(out, "  {:<7} {text}", verdict_word(outcome, fails))?;
+        }
     }
     Ok(())
 }
 
-/// Prints the last lines, for a search of this number of models that has ended with `cluster`.
-fn print_verdict(cluster: &Cluster, outcome: &Outcome, models: usize) -> Result<Exit> {
+fn print_own_properties(model: &ClusterModel, outcome: &Outcome) -> Result<()> {
     let mut out = io::stdout();
+
+    let added = properties::added(model);
+    if !added.is_empty() {
+        writeln!(out, "Your own properties:")?;
+    }
+    for name in added.iter().map(|property| property.name) {
+        let fails = match outcome {
+            Outcome::Violated(run) => run.findings.iter().any(|finding| finding.property == name),
+            Outcome::Vacuous(missed) => *missed == name,
+            Outcome::Holds | Outcome::Unfinished(_) => false,
+        };
+        writeln!(out, "  {:<7} {name}", verdict_word(outcome, fails))?;
+    }
+    Ok(())
+}
+
+/// Returns the verdict on one statement. A search stops at its first failure, and then knows no more of the
+/// other statements.
+fn verdict_word(outcome: &Outcome, fails: bool) -> &'static str {
+    if fails {
+        "FAILS"
+    } else if let Outcome::Holds = outcome {
+        "HOLDS"
+    } else {
+        "UNKNOWN"
+    }
+}
+
+/// Returns a property that a guarantee needs, but that a reader has removed from the model.
+fn missing_property(model: &ClusterModel, guarantee: &Guarantee) -> Option<&'static str> {
+    let present = model.properties();
+    let is_missing = |name: &&str| present.iter().all(|property| property.name != *name);
+    guarantee.properties.iter().copied().find(is_missing)
+}
+
+/// Prints the last lines, for a search of this number of models that has ended with `model`.
+fn print_verdict(model: &ClusterModel, outcome: &Outcome, models: usize) -> Result<Exit> {
+    let mut out = io::stdout();
+    let cluster = &model.cluster;
+    let lacks_property = GUARANTEES.iter().any(|one| missing_property(model, one).is_some());
 
     let place = match outcome {
         _ if is_own(cluster) => cluster.name.to_owned(),
@@ -76,10 +127,14 @@ fn print_verdict(cluster: &Cluster, outcome: &Outcome, models: usize) -> Result<
         _ => format!("the model `{}`", cluster.name),
     };
     let (exit, verdict) = match outcome {
+        Outcome::Holds if lacks_property => (
+            Exit::Unknown,
+            format!("UNKNOWN: nothing fails in {place}, but a property is missing."),
+        ),
         Outcome::Holds => {
             (Exit::Passed, format!("PASSED in {place}. This says nothing about larger clusters."))
         }
-        Outcome::Violated(_) | Outcome::Vacuous => (Exit::Failed, format!("FAILED in {place}.")),
+        Outcome::Violated(_) | Outcome::Vacuous(_) => (Exit::Failed, format!("FAILED in {place}.")),
         Outcome::Unfinished(_) => {
             (Exit::Unknown, format!("UNKNOWN: the search of {place} is not complete."))
         }
@@ -97,9 +152,9 @@ fn print_counterexample(cluster: &Cluster, run: &Counterexample, arguments: &str
     let steps = run.to_string();
     let model = if is_own(cluster) { String::new() } else { format!(" --model {}", cluster.name) };
 
-    writeln!(out, "\nViolated: {}.", run.property.name)?;
+    writeln!(out, "\nViolated: {}.", run.property())?;
     writeln!(out, "\nNotation, by example:\n{}", notation::explain(&steps))?;
-    let which = if run.is_shortest { "The shortest run" } else { "A run" };
+    let which = if run.is_shortest { "The shortest run of this model" } else { "A run" };
     writeln!(out, "{which}, with the new state of an actor below each step:\n{steps}")?;
     writeln!(out, "To see it in a browser: cargo run --bin check -- explore{model}{arguments}")?;
     Ok(())
@@ -121,6 +176,11 @@ fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
         ),
         Obstacle::EndlessRun => {
             "a run reaches ever new states.\nLook for a variable that grows without a limit.".into()
+        }
+        Obstacle::IncompleteHash => {
+            "a `Hash` ignores a part of a state or of a message, so stateright skips states.\n\
+             Hash all that `==` compares."
+                .into()
         }
         Obstacle::Hang => "a handler does not return.\nLook for an endless loop.".into(),
         Obstacle::Panic => "of the panic above.".into(),
@@ -148,7 +208,7 @@ pub fn explore(models: &[ClusterModel], port: u16) -> Result<Exit> {
 
     drop(reserved);
     let served = model.clone();
-    let explorer = thread::spawn(move || search::explore(served, address));
+    let explorer = thread::spawn(move || explorer::explore(served, address));
     writeln!(out, "Stateright's explorer: http://{address}/#/steps/0  (Ctrl-C to stop)")?;
 
     if is_single && print_finding(model, &watch::search(model).outcome, address)?.is_break() {
@@ -168,9 +228,9 @@ fn print_finding(
     let mut out = io::stdout();
 
     match outcome {
-        Outcome::Holds | Outcome::Vacuous => {}
+        Outcome::Holds | Outcome::Vacuous(_) => {}
         Outcome::Violated(run) => {
-            writeln!(out, "Violated: {}.", run.property.name)?;
+            writeln!(out, "Violated: {}.", run.property())?;
             writeln!(out, "The counterexample:    http://{address}/{}", run.url_fragment())?;
         }
         Outcome::Unfinished(obstacle) => {
@@ -196,13 +256,16 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
     writeln!(out)?;
 
     let Report { states, outcome } = watch::search(model);
-    if let Some(reason) = model.progress.broken_assumption.get() {
+    if let Some(reason) = model.progress.plain_form_reason.get() {
         writeln!(
             out,
             "The compact search does not apply, because {reason}. This is the plain one."
         )?;
     }
-    writeln!(out, "Stateright has reached {states} states.")?;
+    // Random runs count no states.
+    if states > 0 {
+        writeln!(out, "Stateright has reached {states} states.")?;
+    }
 
     let random_steps = model.progress.random_steps.load(Relaxed);
     if random_steps > 0 && matches!(outcome, Outcome::Unfinished(_)) {
@@ -217,9 +280,11 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
 /// Prints a line for each model, up to the first violation. Returns the model with the worst outcome.
 fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
     let mut out = io::stdout();
+    let is_lossy = models.iter().all(|model| model.system.lossy_network == LossyNetwork::Yes);
+    let faults = if is_lossy { "lost and reordered" } else { "reordered" };
     writeln!(
         out,
-        "Stateright searches all states of small clusters, in which messages are lost and reordered.\n"
+        "Stateright searches all states of small clusters, in which messages are {faults}.\n"
     )?;
     writeln!(
         out,
@@ -234,7 +299,7 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
 
         let result = match outcome {
             Outcome::Holds => "ok",
-            Outcome::Violated(_) | Outcome::Vacuous => "failed",
+            Outcome::Violated(_) | Outcome::Vacuous(_) => "failed",
             Outcome::Unfinished(_) => "?",
         };
         writeln!(
@@ -248,7 +313,7 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
             Outcome::Violated(_) => return Ok((model, outcome)),
             Outcome::Unfinished(obstacle) if must_exit(obstacle) => return Ok((model, outcome)),
             // Keep going, because a later model may have a counterexample, which is more informative.
-            Outcome::Vacuous | Outcome::Unfinished(_) => worst = (model, outcome),
+            Outcome::Vacuous(_) | Outcome::Unfinished(_) => worst = (model, outcome),
         }
     }
     Ok(worst)
@@ -257,7 +322,7 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
 /// Returns whether a search that has given up is still running, or has taken its thread with it.
 fn must_exit(obstacle: Obstacle) -> bool {
     match obstacle {
-        Obstacle::StepLimit | Obstacle::EndlessRun => false,
+        Obstacle::StepLimit | Obstacle::EndlessRun | Obstacle::IncompleteHash => false,
         Obstacle::Memory | Obstacle::Hang | Obstacle::Panic => true,
     }
 }

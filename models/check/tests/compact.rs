@@ -15,7 +15,7 @@ use chinwag_models::{
 };
 use chinwag_proto::{
     Destination, Effects, Message, Sender,
-    causal::{ClientId, FrontEnd, FrontEndState, ReplicaId},
+    causal::{ClientId, FrontEnd, FrontEndState},
     node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
 };
 use proptest::{
@@ -23,7 +23,10 @@ use proptest::{
     prelude::*,
     sample::{select, subsequence},
 };
-use std::{process::Command, sync::Arc};
+use std::{
+    process::Command,
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
 
 /// A client can finish while the response to a copy of its update is still in flight.
 const LATE_RESPONSE: Cluster = Cluster {
@@ -55,7 +58,8 @@ fn correct_protocol_keeps_the_assumptions() {
         let model = compact(*cluster, Variant::CORRECT);
 
         assert!(matches!(search(&model).outcome, Outcome::Holds), "{}", cluster.name);
-        assert_eq!(model.progress.broken_assumption.get(), None, "{}", cluster.name);
+        assert_eq!(model.progress.plain_form_reason.get(), None, "{}", cluster.name);
+        assert!(!model.progress.delays_responses.load(Relaxed), "{}", cluster.name);
     }
 }
 
@@ -66,30 +70,36 @@ fn compact_form_finds_each_bug_by_itself() {
         let model = compact(Cluster::find(name).unwrap(), Variant::with_bug(bug));
 
         assert!(matches!(search(&model).outcome, Outcome::Violated(_)), "{bug}");
-        assert_eq!(model.progress.broken_assumption.get(), None, "{bug}");
+        assert_eq!(model.progress.plain_form_reason.get(), None, "{bug}");
     }
 }
 
 #[test]
-fn actor_that_breaks_an_assumption_gets_the_plain_search() {
+fn irregular_choice_gets_the_plain_search() {
+    let cluster = Cluster { features: &[], ..LATE_RESPONSE };
+    let model = with_quirk(cluster, Quirk::GossipsToAnyReplica);
+
+    let states = search(&model).states;
+
+    let reason = model.progress.plain_form_reason.get();
+    assert!(reason.is_some_and(|reason| reason.contains("the choice of a replica")), "{reason:?}");
+    assert_eq!(states, search(&ClusterModel { is_compact: false, ..model }).states);
+}
+
+#[test]
+fn unexpected_response_makes_the_search_delay_responses() {
     let single = Cluster { features: &[], ..LATE_RESPONSE };
     let pair = Cluster { clients: &["write:1@rm0", "read@rm0"], ..single };
 
-    for (cluster, quirk, reason) in [
-        (single, Quirk::RespondsTwice, "two responses at once"),
-        (single, Quirk::GossipsToAnyReplica, "the choice of a replica"),
-        (pair, Quirk::ForwardsResponses, "to one that does not listen"),
-        (LATE_RESPONSE, Quirk::EchoesLateResponses, "a client acts after the end"),
-        (LATE_RESPONSE, Quirk::EchoesIfServedByRm1, "or after the end"),
-        (LATE_RESPONSE, Quirk::CountsLateResponses, "too many states"),
-    ] {
-        let model = with_quirk(cluster, quirk);
+    for (cluster, quirk) in [(single, Quirk::RespondsTwice), (pair, Quirk::ForwardsResponses)] {
+        for is_compact in [true, false] {
+            let model = ClusterModel { is_compact, ..with_quirk(cluster, quirk) };
 
-        let states = search(&model).states;
+            let outcome = search(&model).outcome;
 
-        let found = model.progress.broken_assumption.get();
-        assert!(found.is_some_and(|found| found.contains(reason)), "{quirk:?}: {found:?}");
-        assert_eq!(states, search(&ClusterModel { is_compact: false, ..model }).states);
+            assert!(matches!(outcome, Outcome::Holds), "{quirk:?}");
+            assert!(model.progress.delays_responses.load(Relaxed), "{quirk:?}");
+        }
     }
 }
 
@@ -120,9 +130,6 @@ enum Quirk {
     RespondsTwice,
     GossipsToAnyReplica,
     ForwardsResponses,
-    EchoesLateResponses,
-    EchoesIfServedByRm1,
-    CountsLateResponses,
     PanicsInEarlyGossip,
     WritesInEarlyGossip,
 }
@@ -172,24 +179,10 @@ impl Steps<Transcript> for Quirk {
         state: &mut FrontEndState<Transcript>,
         input: Input<Transcript>,
     ) -> Effects<Transcript> {
-        let is_late = state.in_flight.is_empty();
-        let rm1 = ReplicaId(1);
-        let echo_to = match self {
-            Self::ForwardsResponses if front_end.id.0 == 0 => {
-                Some(Destination::FrontEnd(ClientId(1)))
-            }
-            Self::EchoesLateResponses if is_late => Some(Destination::Replica(rm1)),
-            Self::EchoesIfServedByRm1 if is_late && state.ts.get(rm1) > 0 => {
-                Some(Destination::Replica(rm1))
-            }
-            _ => None,
-        };
+        let forwards = matches!(self, Self::ForwardsResponses) && front_end.id.0 == 0;
+        let echo_to = forwards.then_some(Destination::FrontEnd(ClientId(1)));
         let response =
             if let Input::Message(_, message) = &input { Some(message.clone()) } else { None };
-
-        if matches!(self, Self::CountsLateResponses) && is_late && response.is_some() {
-            state.next += 1;
-        }
 
         let mut fx = Handlers.client(front_end, state, input);
         fx.sends.extend(echo_to.zip(response));

@@ -5,5 +5,6 @@ mod process;
 mod compact;
 mod explorer;
 mod own_cluster;
+mod properties;
 mod udp;
 mod verdict;

@@ -43,6 +43,33 @@ fn retry_after_a_crash_hides_no_dropped_query() {
 }
 
 #[test]
+fn availability_is_judged_in_every_kind_of_cluster() {
+    let plain_pair = ["--client=write:1@rm0 read@rm1", "--client=write:2@rm1 read@rm1"];
+    let told = ["--client=write:1@rm0 tell:1", "--client=listen read@rm0"];
+    let forged = ["--client=read@rm1", "--client=write:1@rm0", "--client=write:2@rm1"];
+
+    for (scripts, option) in [
+        (&plain_pair[..], "--retries=1"),
+        (&plain_pair, "--with=copies"),
+        (&plain_pair, "--with=crashes"),
+        (&told, "--retries=0"),
+        (&forged, "--with=forged-timestamp"),
+    ] {
+        for bug in ["--seeded-bug=replies once all", "--seeded-bug=answers once all"] {
+            let text = check(&[scripts, &[option, bug]].concat(), 1);
+
+            assert!(text.contains("FAILS   in a partition"), "{option} {bug}: {text}");
+        }
+    }
+}
+
+/// The message can arrive first, and then fe1 rightly waits for update 1 in the read before its `listen`.
+#[test]
+fn early_message_of_a_client_excuses_a_wait() {
+    check(&["--client=write:1@rm0 tell:1", "--client=read@rm1 read@rm1 listen read@rm1"], 0);
+}
+
+#[test]
 fn query_that_a_crash_loses_is_explained() {
     let text = check(
         &["--client=write:1@rm0 read@rm1", "--with=crashes", "--seeded-bug=never retries"],

@@ -5,6 +5,7 @@ use chinwag_models::{
     Transcript,
     clusters::{CLUSTERS, Cluster},
     model::ClusterModel,
+    properties::AVAILABILITY,
     search::{Outcome, search},
     seeded_bugs::{
         self, DriverBug, Variant,
@@ -52,7 +53,7 @@ fn each_bug_that_breaks_a_guarantee_fails() {
         let text = check(&["--model", model, "--seeded-bug", bug], 1);
 
         assert!(text.contains("\n  FAILS ") && !text.contains("panics"), "{bug}: {text}");
-        let has_wrong_answer = text.contains(", but then reads ");
+        let has_wrong_answer = text.contains(" reads [");
         assert_eq!(text.contains("FAILS   each client reads"), has_wrong_answer, "{bug}: {text}");
         assert!(!text.contains("never finishes its script"), "{bug} has no diagnosis: {text}");
     }
@@ -68,7 +69,7 @@ fn each_other_bug_keeps_the_guarantees() {
             let report = search(&ClusterModel::new(*cluster, Variant::with_bug(bug)));
 
             assert!(
-                matches!(report.outcome, Outcome::Holds | Outcome::Vacuous),
+                matches!(report.outcome, Outcome::Holds | Outcome::Vacuous(_)),
                 "{bug}: {}",
                 cluster.name
             );
@@ -112,13 +113,16 @@ fn stuck_query_is_named_with_the_missing_update() {
 fn each_way_to_get_stuck_is_explained() {
     for (model, bug, reason) in [
         ("session", "drops queries", "again.\n     At that time, rm1 lacks update 1"),
-        ("session", "blocks every query", "rm1 lacks nothing"),
-        ("session", "never advances the value", "has all updates that fe0 has seen, but"),
+        (
+            "session",
+            "blocks every query",
+            "rm1 holds back the query fe0#1, although it has applied all",
+        ),
+        ("session", "replies once all", "rm0 receives update 1, but does not reply to fe0#0"),
         ("session", "never acknowledges gossip", "is the last to ask rm"),
         ("session", "reports no replies", "the front end does not pass it on"),
         ("session", "never discards records", "its timestamp table is [[1,0], [1,0]]"),
         ("retry", "never retries", "The network loses the update in step 1"),
-        ("retry", "drops duplicates silently", "does not respond. rm0 has the update"),
         ("concurrent", "acknowledges unanswered", "believes that its client no longer waits"),
         ("reply", "scans blocked updates", "stays blocked although the value is at [1,0]"),
         ("retry", "second record", "stays blocked because the value is at [0,1]"),
@@ -132,6 +136,40 @@ fn each_way_to_get_stuck_is_explained() {
 
         assert!(text.contains(reason), "{bug}: {text}");
     }
+}
+
+#[test]
+fn needless_wait_breaks_availability() {
+    for (model, bug) in [
+        ("session", "replies once all replicas"),
+        ("reply", "replies once it has applied"),
+        ("reply", "answers once all replicas"),
+        ("observer", "answers once no update is blocked"),
+        ("two-timestamps", "merges the replica timestamp on apply"),
+        ("retry", "drops duplicates silently"),
+    ] {
+        let text = check(&["--model", model, "--seeded-bug", bug], 1);
+
+        let failing: Vec<_> = text.lines().filter(|line| line.starts_with("  FAILS")).collect();
+        assert_eq!(failing, [format!("  FAILS   {AVAILABILITY}")], "{bug}");
+    }
+}
+
+#[test]
+fn run_with_a_continuation_is_not_called_shortest() {
+    let text = check(&["--model=retry", "--seeded-bug", "retries with a new request number"], 1);
+
+    assert!(text.contains("From here on") && text.contains("\nA run, with"), "{text}");
+}
+
+#[test]
+fn guarantee_for_reads_needs_a_read() {
+    let text = check(&["--model=forged", "--model=forged"], 0);
+
+    assert!(
+        text.contains("SKIPPED each client reads") && text.contains("PASSED in 1 of"),
+        "{text}"
+    );
 }
 
 #[test]

@@ -1,24 +1,21 @@
 //! The *compact form* of a cluster's model, with which stateright searches three replicas in seconds.
 //!
 //! It has no rules of its own. The *plain form*, [`ClusterModel`], performs each step of an actor once, and
-//! `tables.rs` remembers the result, so a state is only a few numbers. Five reductions then leave far fewer
+//! `tables.rs` remembers the result, so a state is only a few numbers. Four reductions then leave far fewer
 //! states:
 //!
 //! 1. An urgent delivery (`model.rs`) and a recovery belong to the step that causes them.
 //! 2. A request for any replica is one packet, which chooses its replica when it arrives.
 //! 3. A state that differs from a stored one only by gossip that was just sent is expanded, but not stored.
 //! 4. A message other than gossip is lost only at the end of a run. Until then it is merely late.
-//! 5. A client's states count as equal if they differ only in answers that the properties have finished
-//!    with, or if the client is done.
 //!
-//! `docs/learn/stateright.md#why-the-compact-search-loses-nothing` gives the reasons. Some of them assume
-//! things about the actors, which a bug can break. So trust a search without a violation only if
-//! `assumptions.rs` finds nothing afterwards.
+//! `docs/learn/stateright.md#why-the-compact-search-loses-nothing` gives the reasons. They hold only for the
+//! built-in properties, so a property of a reader needs the plain form.
 
-mod assumptions;
 mod tables;
 
 use crate::{
+    assumptions::fingerprint,
     fair_run,
     model::{Action, ClusterModel},
 };
@@ -29,7 +26,7 @@ use std::{
     hash::Hash,
     sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
 };
-use tables::{CompactState, MoveId, Tables, fingerprint};
+use tables::{CompactState, MoveId, Tables};
 
 /// The compact form of a model. Its clones share their tables, which serve one thread at a time.
 #[derive(Clone)]
@@ -57,9 +54,10 @@ impl CompactModel {
         Self(Arc::new(Mutex::new(reducer)))
     }
 
-    /// Checks all steps so far, and describes what an actor does that the reductions do not allow for.
-    pub fn broken_assumption(&self) -> Option<&'static str> {
-        assumptions::check(&mut self.lock().tables).err()
+    /// Returns whether the choice of a replica has ever done something other than sending it one request.
+    /// Reduction 2 does not allow for that, so a search without a violation then shows nothing.
+    pub fn has_irregular_choice(&self) -> bool {
+        self.lock().tables.has_irregular_choice
     }
 
     /// Translates a path into a run of the plain form, which goes on until no message is in flight.
@@ -120,13 +118,35 @@ impl Model for CompactModel {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![Property::always("all properties hold", |model: &Self, state: &CompactState| {
-            let mut reducer = model.lock();
-            state.is_safe && reducer.lose_all(state).is_none_or(|quiet| reducer.is_live(&quiet))
+            model.lock().all_properties_hold(state)
         })]
     }
 }
 
 impl Reducer {
+    fn all_properties_hold(&mut self, state: &CompactState) -> bool {
+        if !state.is_safe {
+            return false;
+        }
+        if self.tables.history(state).may_bounce && !self.becomes_quiet(state) {
+            return false;
+        }
+
+        let Some(quiet) = self.lose_all(state) else { return true };
+        self.tables.is_available(&quiet) && self.is_live(&quiet)
+    }
+
+    /// Returns whether the messages in flight stop causing new ones. If not, the plain form must decide
+    /// whether the timers end that exchange.
+    fn becomes_quiet(&mut self, start: &CompactState) -> bool {
+        let mut state = start.clone();
+        for _ in 0..self.tables.model.cluster.run_length_max() {
+            let Some(delivery) = self.tables.first_delivery(&state) else { return true };
+            self.tables.perform(&mut state, delivery);
+        }
+        false
+    }
+
     /// Lists the transitions of a state: each move, except that the sending of gossip is joined with each
     /// move after it.
     fn expand(&mut self, state: &CompactState, transitions: &mut Vec<Transition>) {

@@ -3,13 +3,17 @@
 
 use crate::{
     Transcript,
-    model::{Action, ClusterModel, History, State, in_flight, is_gossip},
+    assumptions::fingerprint,
+    availability::ReplicaView,
+    history::History,
+    model::{Action, ClusterModel, State, in_flight, is_gossip},
     properties::{self, PROPERTIES},
 };
-use ahash::{AHashMap, RandomState};
+use ahash::AHashMap;
 use chinwag_proto::{
     Timer,
     actor::{ActorState, Sortable, Stored},
+    causal::ReplicaId,
 };
 use smallvec::SmallVec;
 use stateright::{
@@ -19,7 +23,7 @@ use stateright::{
 use std::{
     hash::{Hash, Hasher},
     ops::Index,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Relaxed},
 };
 
 /// Declares the type of the indexes into one list of [`Tables`].
@@ -51,7 +55,7 @@ pub(crate) struct CompactState {
     pub packets: SmallVec<[PacketId; 6]>,
     history: HistoryId,
     pub gossip_in_flight: u32,
-    /// The sum of the fingerprints of the packets, the history, and the actors' [classes](Local::class).
+    /// The sum of the fingerprints of the packets, the history, and the local states.
     pub fingerprint: u64,
     /// Whether the safety properties have held after each step so far.
     pub is_safe: bool,
@@ -64,11 +68,8 @@ pub(crate) struct Local {
     storage: Option<Stored<Transcript>>,
     /// The actor's timeouts, and its crash.
     moves: Vec<MoveId>,
-    /// Whether this is a client that has finished its script, and has no timer.
-    pub is_done: bool,
-    /// The fingerprint of all that can still matter. Local states of one class count as equal.
-    pub class: u64,
-    /// The fingerprint of the value or the answers, which are all that the safety properties get to see.
+    fingerprint: u64,
+    /// The fingerprint of all that the safety properties get to see of the actor.
     observed: u64,
 }
 
@@ -130,12 +131,10 @@ pub(crate) struct Tables {
     indexes: AHashMap<u64, u32>,
     /// The steps so far. A timer without effect has none.
     pub steps: AHashMap<Input, Option<Step>>,
-    /// The verdict of the safety properties, by the sum of [`Local::observed`].
-    safe: AHashMap<u64, bool>,
+    /// The verdict of the safety properties, by the sum of [`Local::observed`] and by the history.
+    safe: AHashMap<(u64, HistoryId), bool>,
     /// Whether the choice of a replica has ever done something other than sending it one request.
     pub has_irregular_choice: bool,
-    /// Whether two different local states or messages have ever had the same fingerprint.
-    pub has_collision: bool,
 }
 
 impl Tables {
@@ -154,7 +153,6 @@ impl Tables {
             steps: AHashMap::new(),
             safe: AHashMap::new(),
             has_irregular_choice: false,
-            has_collision: false,
         }
     }
 
@@ -216,14 +214,11 @@ impl Tables {
             && sent.iter().all(|&packet| is_for_peer(&self[packet]))
     }
 
-    /// Finds the delivery of a response to a client that awaits nothing else, or that is done.
+    /// Finds the delivery of a response to a client that awaits nothing else.
     pub fn urgent_delivery(&self, state: &CompactState) -> Option<MoveId> {
         for &packet in &state.packets {
             let Packet { envelope, is_urgent, deliveries, .. } = &self[packet];
-            if state.is_safe
-                && self.model.is_replica(envelope.src)
-                && (*is_urgent || self[state.locals[usize::from(envelope.dst)]].is_done)
-            {
+            if state.is_safe && *is_urgent && self.model.is_replica(envelope.src) {
                 return Some(deliveries[0]);
             }
         }
@@ -245,24 +240,25 @@ impl Tables {
         if let Some(packet) = packet {
             self.remove(state, packet);
         }
-        if let Action::Drop(_) = action {
+        if let Action::Drop(lost) = action {
+            let mut history = self.history(state).clone();
+            history.note_loss(&self.model, lost);
+            if history != *self.history(state) {
+                let history = self.add_history(&history);
+                self.set_history(state, history);
+            }
             return true;
         }
 
         let input = self.input(state, id);
         let Some(Step { local, history, sent }) = self.step(input) else { return false };
-        state.locals[actor] = local;
-        state.replace_part(self[input.local].class, self[local].class);
+        self.set_local(state, actor, local);
+        self.set_history(state, history);
         for packet in sent {
             self.send(state, packet);
         }
 
-        if history != input.history {
-            state.history = history;
-            state.replace_part(fingerprint(&self[input.history]), fingerprint(&self[history]));
-            state.is_safe &= self[history].panic.is_none();
-        }
-        if self[local].observed != self[input.local].observed {
+        if history != input.history || self[local].observed != self[input.local].observed {
             state.is_safe = state.is_safe && self.is_safe(state);
         }
         true
@@ -303,6 +299,18 @@ impl Tables {
         })
     }
 
+    fn set_local(&self, state: &mut CompactState, actor: usize, local: LocalId) {
+        state.replace_part(self[state.locals[actor]].fingerprint, self[local].fingerprint);
+        state.locals[actor] = local;
+    }
+
+    fn set_history(&self, state: &mut CompactState, history: HistoryId) {
+        if history != state.history {
+            state.replace_part(fingerprint(self.history(state)), fingerprint(&self[history]));
+            state.history = history;
+        }
+    }
+
     fn send(&self, state: &mut CompactState, packet: PacketId) {
         state.packets.push(packet);
         state.replace_part(0, self[packet].fingerprint);
@@ -320,7 +328,7 @@ impl Tables {
 
     fn is_safe(&mut self, state: &CompactState) -> bool {
         let parts = state.locals.iter().map(|&local| self[local].observed);
-        let observed = parts.fold(0, u64::wrapping_add);
+        let observed = (parts.fold(0, u64::wrapping_add), state.history);
         if let Some(&verdict) = self.safe.get(&observed) {
             return verdict;
         }
@@ -328,6 +336,11 @@ impl Tables {
         let verdict = properties::check_safety(&self.model, &self.unpack(state)).is_ok();
         self.safe.insert(observed, verdict);
         verdict
+    }
+
+    /// Checks that no client waits without need in a quiet state.
+    pub fn is_available(&self, state: &CompactState) -> bool {
+        properties::is_available(&self.model, &self.unpack(state))
     }
 
     /// Checks the liveness properties in a quiet state.
@@ -343,10 +356,10 @@ impl Tables {
     pub fn pack(&mut self, plain: &State) -> CompactState {
         let actors = 0..plain.actor_states.len();
         let locals: SmallVec<_> = actors.map(|actor| self.add_local(plain, actor)).collect();
-        let classes = locals.iter().map(|&local: &LocalId| self[local].class);
+        let parts = locals.iter().map(|&local: &LocalId| self[local].fingerprint);
 
         let mut state = CompactState {
-            fingerprint: classes.fold(fingerprint(&plain.history), u64::wrapping_add),
+            fingerprint: parts.fold(fingerprint(&plain.history), u64::wrapping_add),
             locals,
             packets: SmallVec::new(),
             history: self.add_history(&plain.history),
@@ -375,8 +388,9 @@ impl Tables {
         let whole = fingerprint(&("local", actor, state, timers, storage));
         if let Some(&index) = self.indexes.get(&whole) {
             let known = &self[LocalId(index)];
-            self.has_collision |=
-                (&known.state, &known.timers, &known.storage) != (state, timers, storage);
+            if (&known.state, &known.timers, &known.storage) != (state, timers, storage) {
+                self.note_incomplete_hash();
+            }
             return LocalId(index);
         }
 
@@ -389,23 +403,19 @@ impl Tables {
             .map(|action| self.add_move(Move { choice: None, action, actor, packet: None }))
             .collect();
 
-        let number = actor.checked_sub(self.model.cluster.replicas.into());
-        let client = number.and_then(|number| properties::clients(&self.model, plain).nth(number));
-        let is_done = sorted.is_empty() && client.as_ref().is_some_and(|client| client.is_done());
-        let class = client.map_or(whole, |client| {
-            let progress = (&client.state.front_end, client.state.next_line, timers);
-            fingerprint(&(actor, (!is_done).then_some(progress), client.relevant_answers()))
-        });
-
-        let value = state.replica().map(|replica| replica.value());
+        let observed = match &**state {
+            ActorState::Replica(replica) => {
+                fingerprint(&ReplicaView::new(ReplicaId(actor as u16), replica))
+            }
+            ActorState::Client(client) => fingerprint(&(actor, &client.answers, client.next_line)),
+        };
         self.locals.push(Local {
             state: Arc::clone(state),
             timers: timers.clone(),
             storage: storage.clone(),
             moves,
-            is_done,
-            class,
-            observed: fingerprint(&(actor, value, state.answers())),
+            fingerprint: whole,
+            observed,
         });
         LocalId(*self.indexes.entry(whole).or_insert(self.locals.len() as u32 - 1))
     }
@@ -448,7 +458,9 @@ impl Tables {
     fn add_packet(&mut self, routes: &[Route]) -> PacketId {
         let fingerprint = fingerprint(&("packet", routes));
         if let Some(&index) = self.indexes.get(&fingerprint) {
-            self.has_collision |= self[PacketId(index)].envelope != routes[0].envelope;
+            if self[PacketId(index)].envelope != routes[0].envelope {
+                self.note_incomplete_hash();
+            }
             return PacketId(index);
         }
 
@@ -470,6 +482,10 @@ impl Tables {
         self.packets.push(Packet { envelope, deliveries, loss, is_gossip, is_urgent, fingerprint });
         self.indexes.insert(fingerprint, id.0);
         id
+    }
+
+    fn note_incomplete_hash(&self) {
+        self.model.progress.assumptions.has_incomplete_hash.store(true, Relaxed);
     }
 
     fn add_move(&mut self, new: Move) -> MoveId {
@@ -502,8 +518,8 @@ impl CompactState {
         self.fingerprint = self.fingerprint.wrapping_sub(old).wrapping_add(new);
     }
 
-    /// Returns all that tells this state from others. A wrong answer is forgotten like any other, but it has
-    /// cleared `is_safe`.
+    /// Returns all that tells this state from others. A violation can lie between two stored states, and then
+    /// leaves no other trace than `is_safe`.
     fn identity(&self) -> (u64, bool) {
         (self.fingerprint, self.is_safe)
     }
@@ -519,11 +535,6 @@ impl Hash for CompactState {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         self.identity().hash(hasher);
     }
-}
-
-/// Returns a hash of 64 bits. Like stateright, we take whole states with equal fingerprints to be equal.
-pub(crate) fn fingerprint(value: &impl Hash) -> u64 {
-    RandomState::with_seeds(1, 2, 3, 4).hash_one(value)
 }
 
 fn without_messages(plain: &State) -> State {

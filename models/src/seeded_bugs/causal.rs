@@ -1,17 +1,16 @@
 //! The seeded bugs of `src/causal/`, and the verdict of stateright's models on each. A test demands that
 //! `check` fails for each one that breaks a guarantee.
 //!
-//! The two guarantees, consistency for each client and convergence, are defined in
-//! `models/src/properties.rs`.
+//! The guarantees are defined in `models/src/properties.rs`.
 
 use Effect::{FailsIn, KeepsGuarantees};
 
-/// How a seeded bug affects the two guarantees.
+/// How a seeded bug affects the guarantees.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
     /// The bug violates a guarantee in the [model](crate::clusters::CLUSTERS) with this name.
     FailsIn(&'static str),
-    /// Both guarantees survive the bug, for this reason. [`super::BUGS`] names the check that finds it.
+    /// All guarantees survive the bug, for this reason. [`super::BUGS`] names the check that finds it.
     KeepsGuarantees(&'static str),
 }
 
@@ -36,6 +35,13 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("never advances the value timestamp", FailsIn("session")),
     ("blocks every query", FailsIn("session")),
     ("never has news for a peer", FailsIn("session")),
+    ("replies once all replicas have the update", FailsIn("session")),
+    ("replies once it has applied the update", FailsIn("reply")),
+    ("answers once all replicas have its updates", FailsIn("reply")),
+    ("answers once no update is blocked", FailsIn("observer")),
+    ("counts logged updates as applied", FailsIn("two-timestamps")),
+    ("merges the replica timestamp on apply", FailsIn("two-timestamps")),
+    ("raises only its own entry in an answer", FailsIn("third-party")),
     ("ignores timestamps of answers", FailsIn("reply")),
     ("ignores missing dependencies", FailsIn("reply")),
     ("counts dependencies as received", FailsIn("reply")),
@@ -90,7 +96,7 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("stops garbage collection at a blocked record", KeepsGuarantees("it only delays garbage collection")),
     ("keeps a record that it applies late", KeepsGuarantees("it only delays garbage collection")),
     ("overwrites a row of its timestamp table", KeepsGuarantees("an older row only causes more gossip")),
-    ("allows only one request at a time", KeepsGuarantees("it is only slower")),
+    ("allows only one request at a time", KeepsGuarantees("a request then waits only for its client's earlier ones")),
     ("never pulls missing updates", KeepsGuarantees("the gossip timer brings them later")),
     ("does not send a full batch at once", KeepsGuarantees("the gossip timer sends it later")),
     ("sends no gossip without records", KeepsGuarantees("acknowledgements still leave")),
@@ -101,6 +107,4 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("omits dependencies from a timestamp", KeepsGuarantees("the client and the value have them already")),
     ("waits for the log instead of the value", KeepsGuarantees("an honest client's past is applied once it is logged")),
     ("answers from the log", KeepsGuarantees("an honest client's past is applied once it is logged")),
-    ("counts logged updates as applied", KeepsGuarantees("an honest client's past is applied once it is logged")),
-    ("merges the replica timestamp on apply", KeepsGuarantees("an honest client's past is applied once it is logged")),
 ];

@@ -23,6 +23,8 @@ pub enum ReplicaBug {
     RecordsFinished,
     DropsDuplicates,
     RepliesWithValueTimestamp,
+    RepliesOnceApplied,
+    RepliesOnceEverywhere,
     RecordsAsReadReplica,
     OmitsDependencies,
     StampsWithReplicaTimestamp,
@@ -33,6 +35,9 @@ pub enum ReplicaBug {
     AnswersEarly,
     AnswersFromLog,
     AnswersAfterLoss,
+    AnswersWithOwnEntry,
+    AwaitsAllReplicas,
+    AwaitsBlockedUpdates,
     BlocksEqualTimestamp,
     BlocksEveryQuery,
     DropsWaitingQueries,
@@ -175,8 +180,56 @@ impl ReplicaBug {
         self.tamper_with_gossip(step, is_pull);
         self.tamper_with_discards(step);
         self.tamper_with_consensus(step);
+        self.delay_replies(step);
+        self.delay_answers(step);
         if self == Self::AnswersAfterLoss {
             step.keep_refused_queries();
+        }
+    }
+
+    /// Withholds the reply to a new update, and sends it in the step that applies or discards its record.
+    fn delay_replies<S: Service>(self, step: &mut Step<'_, S>) {
+        let (Self::RepliesOnceApplied | Self::RepliesOnceEverywhere) = self else { return };
+        let me = step.node.id;
+
+        let mut due: Vec<_> =
+            step.fx.processed.iter().map(|done| Arc::clone(&done.record)).collect();
+        if self == Self::RepliesOnceEverywhere {
+            due.extend(step.before.durable.log());
+            due.retain(|record| step.replica().record(record.key()).is_none());
+            due.sort_by_key(|record| record.key());
+            due.dedup();
+        }
+
+        if step.replica().count_of(me) > step.before.durable.count_of(me) {
+            step.fx.sends.retain(|(_, message)| !matches!(message, Message::UpdateReply { .. }));
+        }
+        for record in due.iter().filter(|record| record.origin == me) {
+            let (id, ts) = (record.update.id, record.ts.clone());
+            let reply = Message::UpdateReply { id, ts, decided: None };
+            step.fx.sends.push((Destination::FrontEnd(id.client), reply));
+        }
+    }
+
+    /// Takes back the answers of a step while the replica waits for more than their clients have seen.
+    fn delay_answers<S: Service>(self, step: &mut Step<'_, S>) {
+        if !self.blocks_all_queries(step.replica()) {
+            return;
+        }
+
+        step.fx.sends.retain(|(_, message)| {
+            let Message::QueryReply { id, .. } = message else { return true };
+            let Some(query) = step.before.causal.waiting.get(id) else { return true };
+            step.state.causal.waiting.insert(*id, query.clone());
+            false
+        });
+    }
+
+    fn blocks_all_queries<S: Service>(self, replica: &DurableState<S>) -> bool {
+        match self {
+            Self::AwaitsAllReplicas => replica.log_len() > 0,
+            Self::AwaitsBlockedUpdates => replica.pending_count() > 0,
+            _ => false,
         }
     }
 
@@ -283,6 +336,7 @@ impl ReplicaBug {
             Self::AnswersAfterLoss if prev <= value_ts => Some(true),
             Self::BlocksEqualTimestamp if prev == value_ts => Some(false),
             Self::BlocksEveryQuery => Some(false),
+            _ if self.blocks_all_queries(replica) => Some(false),
             Self::ComparesBits(bits) => {
                 let low = |count: u64| count & ((1 << bits) - 1);
                 Some(prev.counts().zip(value_ts.counts()).all(|(a, b)| low(a) <= low(b)))
@@ -296,9 +350,15 @@ impl ReplicaBug {
         }
 
         let WaitingQuery { prev, query } = query;
+        let asked = prev.clone();
         step.run(Input::Message(Sender::FrontEnd(id.client), Message::Query { id, prev, query }));
         if self == Self::DropsWaitingQueries {
             step.state.causal.waiting.clear();
+        }
+        if self == Self::AnswersWithOwnEntry
+            && let Some((_, Message::QueryReply { ts, .. })) = step.fx.sends.last_mut()
+        {
+            *ts = asked.with(step.node.id, step.state.durable.count_of(step.node.id));
         }
     }
 

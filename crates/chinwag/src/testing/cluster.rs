@@ -270,8 +270,11 @@ fn assert_same(
         );
     }
 
-    let digests = values.each_ref().map(|value| value.digest(first.value_ts()));
-    if let [Ok(Some(a)), Ok(Some(b))] = digests {
+    let digests = values.each_ref().map(|value| {
+        let digest = value.digest(first.value_ts());
+        digest.unwrap_or_else(|error| panic!("`comparable` fails for {value:?}: {error}"))
+    });
+    if let [Some(a), Some(b)] = digests {
         assert!(
             a.compare(&b) != DigestComparison::Different,
             "after the same updates, {one:?} has {:?}, and {other:?} has {:?}",

@@ -1,0 +1,275 @@
+//! Edits that a reader makes to the properties or to the protocol, none of which may get a wrong pass.
+
+use chinwag_models::{
+    Transcript,
+    assumptions::Samples,
+    clusters::{Cluster, Feature},
+    model::{ClusterModel, State, in_flight, replica_state},
+    own_properties::Property,
+    properties::{self, AVAILABILITY, CONSISTENCY, PROGRESS, QUIESCENCE},
+    search::{Counterexample, Obstacle, Outcome, search},
+    seeded_bugs::Variant,
+    witnesses::APPLIED_UPDATE,
+};
+use chinwag_proto::{
+    Destination, Effects, Message, Refusal, Sender,
+    causal::{FrontEnd, FrontEndState},
+    node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
+};
+use stateright::Expectation;
+use std::{
+    hash::{Hash, Hasher},
+    sync::{Arc, atomic::Ordering::Relaxed},
+};
+
+const SESSION: Cluster = Cluster {
+    name: "test",
+    witness: APPLIED_UPDATE,
+    replicas: 2,
+    clients: &["write:1@rm0 read@rm1"],
+    gossip_in_flight: 1,
+    retries: 0,
+    features: &[],
+};
+
+/// Returns a model of the correct protocol for each form in which a search can begin.
+fn each_form(cluster: Cluster) -> [ClusterModel; 2] {
+    [false, true].map(|is_compact| ClusterModel {
+        is_compact,
+        ..ClusterModel::new(cluster, Variant::CORRECT)
+    })
+}
+
+#[track_caller]
+fn counterexample(model: &ClusterModel) -> Counterexample {
+    let Outcome::Violated(run) = search(model).outcome else { panic!("no property is violated") };
+    *run
+}
+
+fn value(state: &State, replica: usize) -> &[u8] {
+    &replica_state(state, replica).durable.value().0
+}
+
+#[test]
+fn false_property_of_a_reader_gets_its_run() {
+    let false_properties = [
+        Property::always("a table stays zero", |_, state| {
+            replica_state(state, 0).causal.timestamp_table[1].weight() == 0
+        }),
+        // Only a run in which the reply arrives late violates this.
+        Property::always("the reply overtakes the gossip", |_, state| {
+            let is_reply = |message: &_| matches!(message, Message::UpdateReply { .. });
+            value(state, 1).is_empty() || !in_flight(state).any(|sent| is_reply(&sent.msg.0))
+        }),
+        Property::eventually("rm1 stays empty", |_, state| value(state, 1).is_empty()),
+    ];
+
+    for property in false_properties {
+        for mut model in each_form(SESSION) {
+            model.own_properties.push(property.clone());
+
+            let run = counterexample(&model);
+
+            assert_eq!(run.property(), property.name);
+            assert!(run.to_string().contains("rm1: value [1]"), "{run}");
+        }
+    }
+}
+
+/// The chapter on stateright shows this property.
+#[test]
+fn concurrent_updates_can_run_in_different_orders() {
+    let mut model = ClusterModel::new(Cluster::find("concurrent").unwrap(), Variant::CORRECT);
+    model.own_properties = vec![
+        // ANCHOR: example
+        Property::always("all replicas apply updates in one order", |_, state| {
+            let replicas = state.actor_states.iter().filter_map(|actor| actor.replica());
+            let lists: Vec<_> = replicas.map(|replica| &replica.value().0).collect();
+            lists.iter().all(|a| lists.iter().all(|b| a.starts_with(b) || b.starts_with(a)))
+        }),
+        // ANCHOR_END: example
+    ];
+
+    assert_eq!(counterexample(&model).property(), "all replicas apply updates in one order");
+}
+
+#[test]
+fn true_properties_of_a_reader_hold() {
+    for mut model in each_form(SESSION) {
+        model.own_properties = vec![
+            Property::always("one update", |_, state| value(state, 1).len() <= 1),
+            Property::eventually("it arrives", |_, state| value(state, 1) == [1]),
+            Property::sometimes("it is late", |_, state| value(state, 0) != value(state, 1)),
+        ];
+
+        assert!(matches!(search(&model).outcome, Outcome::Holds));
+    }
+}
+
+#[test]
+fn situation_of_a_reader_must_occur() {
+    for mut model in each_form(SESSION) {
+        model
+            .own_properties
+            .push(Property::sometimes("two", |_, state| value(state, 0).len() == 2));
+
+        assert!(matches!(search(&model).outcome, Outcome::Vacuous("two")));
+    }
+}
+
+#[test]
+fn property_that_would_not_be_judged_is_refused() {
+    let [mut misplaced, mut ambiguous] = each_form(SESSION);
+    misplaced.system = misplaced.system.property(Expectation::Always, "mine", |_, _| false);
+    ambiguous.own_properties.push(Property::always(APPLIED_UPDATE.name, |_, _| false));
+
+    for (model, name) in [(misplaced, "mine"), (ambiguous, APPLIED_UPDATE.name)] {
+        let error = properties::validate(&model).unwrap_err();
+
+        assert!(error.contains(name) && error.ends_with("models/src/own_properties.rs"), "{error}");
+    }
+}
+
+#[test]
+fn hash_that_ignores_a_field_is_noticed() {
+    #[derive(Clone, PartialEq)]
+    struct Attempts(u8);
+    impl Hash for Attempts {
+        fn hash<H: Hasher>(&self, _: &mut H) {}
+    }
+    let samples = Samples::default();
+
+    let collisions = [0, 0, 1].map(|count| samples.collides(&Attempts(count)));
+
+    assert_eq!(collisions, [false, false, true]);
+}
+
+#[test]
+fn incomplete_hash_gets_no_verdict() {
+    for model in each_form(SESSION) {
+        model.progress.assumptions.has_incomplete_hash.store(true, Relaxed);
+
+        assert!(matches!(search(&model).outcome, Outcome::Unfinished(Obstacle::IncompleteHash)));
+    }
+}
+
+#[test]
+fn each_edit_breaks_its_guarantee() {
+    let pulls = Cluster { features: &[Feature::Pulls], ..SESSION };
+    let retries = Cluster { retries: 1, ..SESSION };
+    let stranger = Cluster { clients: &["write:1@rm0 write:2@rm1", "read@rm1"], ..SESSION };
+
+    for (cluster, edit, guarantee) in [
+        (SESSION, Edit::RefusesUpdates, AVAILABILITY),
+        (SESSION, Edit::RefusesQueries, AVAILABILITY),
+        (SESSION, Edit::AwaitsSecondReply, AVAILABILITY),
+        (retries, Edit::AwaitsSecondReply, AVAILABILITY),
+        (SESSION, Edit::AsksAgainAfterEachAnswer, PROGRESS),
+        (pulls, Edit::ReturnsPulls, QUIESCENCE),
+        (stranger, Edit::AnswersWithBlockedUpdates, CONSISTENCY),
+    ] {
+        for model in each_form(cluster) {
+            let run = counterexample(&edited(model, edit));
+
+            assert_eq!(run.findings[0].violation.breaks, Some(guarantee), "{edit:?}: {run}");
+        }
+    }
+}
+
+/// The query goes back and forth until gossip arrives, which is wasteful but keeps the guarantees.
+#[test]
+fn bouncing_that_a_timer_ends_is_no_violation() {
+    for model in each_form(Cluster { clients: &["write:1@rm1 read"], ..SESSION }) {
+        let outcome = search(&edited(model, Edit::RefusesWhileBehind)).outcome;
+
+        assert!(matches!(outcome, Outcome::Holds));
+    }
+}
+
+fn edited(mut model: ClusterModel, edit: Edit) -> ClusterModel {
+    for actor in &mut model.system.actors {
+        actor.steps = Arc::new(edit);
+    }
+    model
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Edit {
+    RefusesUpdates,
+    RefusesQueries,
+    RefusesWhileBehind,
+    /// The origin confirms an update again when it discards the record, and the front end waits for that.
+    AwaitsSecondReply,
+    AsksAgainAfterEachAnswer,
+    ReturnsPulls,
+    AnswersWithBlockedUpdates,
+}
+
+impl Steps<Transcript> for Edit {
+    fn replica(
+        &self,
+        node: &ReplicaNode,
+        state: &mut ReplicaState<Transcript>,
+        input: Input<Transcript>,
+    ) -> Effects<Transcript> {
+        let mut fx = Effects::default();
+        let refusal = |id: &_| Message::Refused { id: *id, reason: Refusal::ReadOnly };
+        if let Input::Message(sender, message) = &input {
+            let response = match (self, message) {
+                (Self::RefusesUpdates, Message::Update(update)) => Some(refusal(&update.id)),
+                (Self::RefusesQueries, Message::Query { id, .. }) => Some(refusal(id)),
+                (Self::RefusesWhileBehind, Message::Query { id, prev, .. }) => {
+                    (!state.durable.value_ts().covers(prev)).then(|| refusal(id))
+                }
+                (Self::ReturnsPulls, Message::Pull { .. }) => Some(message.clone()),
+                _ => None,
+            };
+            if let Some(response) = response {
+                let to = match *sender {
+                    Sender::Replica(id) => Destination::Replica(id),
+                    Sender::FrontEnd(id) => Destination::FrontEnd(id),
+                };
+                fx.sends.push((to, response));
+                return fx;
+            }
+        }
+
+        let log: Vec<_> = state.durable.log().collect();
+        let mut fx = Handlers.replica(node, state, input);
+        for record in log.iter().filter(|record| record.origin == node.id) {
+            if *self == Self::AwaitsSecondReply && state.durable.record(record.key()).is_none() {
+                let (id, ts) = (record.update.id, record.ts.clone());
+                let second = Message::UpdateReply { id, ts, decided: Some(record.update.op) };
+                fx.sends.push((Destination::FrontEnd(id.client), second));
+            }
+        }
+        if *self == Self::AnswersWithBlockedUpdates
+            && let Some((_, Message::QueryReply { answer, .. })) = fx.sends.last_mut()
+        {
+            answer.extend(state.durable.pending().map(|record| record.update.op));
+        }
+        fx
+    }
+
+    fn client(
+        &self,
+        front_end: &FrontEnd,
+        state: &mut FrontEndState<Transcript>,
+        input: Input<Transcript>,
+    ) -> Effects<Transcript> {
+        match (self, input) {
+            (
+                Self::AwaitsSecondReply,
+                Input::Message(_, Message::UpdateReply { decided: None, .. }),
+            ) => Effects::default(),
+            (
+                Self::AsksAgainAfterEachAnswer,
+                Input::Message(from, Message::QueryReply { id, .. }),
+            ) => {
+                let refusal = Message::Refused { id, reason: Refusal::ReadOnly };
+                Handlers.client(front_end, state, Input::Message(from, refusal))
+            }
+            (_, input) => Handlers.client(front_end, state, input),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! Judges availability, the purpose of the gossip architecture: a client needs only one replica, and waits
+//! for the others only if that replica lacks an update which the client has seen. Without this guarantee,
+//! synchronous replication would pass. `properties.rs` has the other guarantees.
+//!
+//! The models need no separate fault for a partition. The network can lose all gossip from any state on, so a
+//! request that waits for gossip would wait for as long as a partition lasts.
+
+use crate::{
+    Transcript,
+    clusters::Feature,
+    history::{History, Unanswered},
+    model::{ClusterModel, State},
+    properties::{AVAILABILITY, Causality, Read, Violation, clients},
+};
+use chinwag_proto::{
+    actor::ActorState,
+    causal::{ClientId, RecordKey, ReplicaId, RequestId, Timestamp},
+    node::ReplicaState,
+    service::Request,
+};
+
+/// All that the safety properties get to see of a replica. The faster forms of the model remember their
+/// verdicts by it.
+#[derive(Hash)]
+pub(crate) struct ReplicaView<'a> {
+    id: ReplicaId,
+    value: &'a Transcript,
+    /// The queries that the replica holds back.
+    waiting: Vec<RequestId>,
+    /// The number of records that it has received from each origin.
+    received: &'a Timestamp,
+    /// The received records that it has not applied.
+    blocked: Vec<RecordKey>,
+    /// The records that it has made itself and still keeps, each with the number that it writes.
+    own_records: Vec<(RecordKey, u8)>,
+}
+
+impl<'a> ReplicaView<'a> {
+    pub fn new(
+        id: ReplicaId,
+        ReplicaState { durable, causal, .. }: &'a ReplicaState<Transcript>,
+    ) -> Self {
+        let own_records = durable.log().filter(|record| record.origin == id);
+        Self {
+            id,
+            value: durable.value(),
+            waiting: causal.waiting.keys().copied().collect(),
+            received: durable.replica_ts(),
+            blocked: durable.pending().map(|record| record.key()).collect(),
+            own_records: own_records.map(|record| (record.key(), record.update.op)).collect(),
+        }
+    }
+
+    fn has_applied(&self, record: RecordKey) -> bool {
+        record.seq <= self.received.get(record.origin) && !self.blocked.contains(&record)
+    }
+}
+
+/// What decides whether a query may wait in one state.
+pub(crate) struct Waits<'a> {
+    replicas: Vec<ReplicaView<'a>>,
+    reads: Vec<Read<'a>>,
+    is_forged: bool,
+}
+
+impl<'a> Waits<'a> {
+    pub fn new(model: &'a ClusterModel, state: &'a State) -> Self {
+        let mut replicas = Vec::new();
+        for (index, actor) in (0..).zip(&state.actor_states) {
+            if let ActorState::Replica(replica) = &**actor {
+                replicas.push(ReplicaView::new(ReplicaId(index), replica));
+            }
+        }
+
+        let reads = Causality::new(model, state).reads;
+        Self { replicas, reads, is_forged: model.cluster.has(Feature::ForgedTimestamp) }
+    }
+
+    /// Returns whether a client waits for an answer that this replica could give.
+    fn could_answer(&self, replica: &ReplicaView<'_>, client: ClientId) -> bool {
+        let is_open = |read: &&Read<'_>| read.client == client && read.answer.is_none();
+        let Some(Read { known, .. }) = self.reads.iter().find(is_open) else { return false };
+
+        if known.iter().any(|update| !replica.value.0.contains(&update)) {
+            return false;
+        }
+
+        // If two replicas have accepted the same update, the client may have seen either of its records. The
+        // origin of a record keeps it for as long as another replica has not received it.
+        let mut records = self.replicas.iter().flat_map(|origin| &origin.own_records);
+        if records.any(|&(record, update)| known.contains(update) && !replica.has_applied(record)) {
+            return false;
+        }
+
+        let claim = RecordKey { origin: ReplicaId(0), seq: 1 };
+        let has_forged = self.is_forged && client == ClientId(0);
+        !has_forged || replica.has_applied(claim)
+    }
+}
+
+/// Returns whether a replica holds a query back, or has just left a request unanswered.
+pub(crate) fn has_delayed_request(state: &State) -> bool {
+    let holds_query = |actor: &ActorState<Transcript>| match actor {
+        ActorState::Replica(replica) => !replica.causal.waiting.is_empty(),
+        ActorState::Client(_) => false,
+    };
+    state.history.unanswered.is_some() || state.actor_states.iter().any(|actor| holds_query(actor))
+}
+
+/// Checks that a replica responds to an update in the step that receives it, and to a query as soon as it has
+/// all that the client has seen.
+pub(crate) fn replicas_respond(waits: &Waits<'_>, history: &History) -> Result<(), Violation> {
+    if let Some(Unanswered { replica, id, update }) = history.unanswered {
+        if let Some(update) = update {
+            return needless(format!(
+                "{replica:?} receives update {update}, but does not reply to {id:?}"
+            ));
+        }
+        if waits.could_answer(&waits.replicas[replica.index()], id.client) {
+            return needless(format!(
+                "{replica:?} does not answer the query {id:?}, although it has applied all that {:?} \
+                 has seen",
+                id.client
+            ));
+        }
+    }
+
+    for replica in &waits.replicas {
+        if let Some(id) = replica.waiting.iter().find(|id| waits.could_answer(replica, id.client)) {
+            return needless(format!(
+                "{:?} holds back the query {id:?}, although it has applied all that {:?} has seen",
+                replica.id, id.client
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Checks that a client which has lost no message is left waiting only for a query. This finds the waits that
+/// [`replicas_respond`] cannot see, for example a front end that also wants to hear from a second replica.
+/// No message may be in flight in this state.
+pub(crate) fn clients_go_on(model: &ClusterModel, state: &State) -> Result<(), Violation> {
+    if state.history.has_client_fault {
+        return Ok(());
+    }
+
+    for client in clients(model, state) {
+        let (id, front_end) = (client.id, &client.state.front_end);
+        if front_end.in_flight.is_empty() && !front_end.outbox.is_empty() {
+            return needless(format!("{id:?} has no open request, but does not send its next one"));
+        }
+
+        for open in front_end.in_flight.values() {
+            if let Request::Update(update) | Request::Independent(update) = open.request {
+                return needless(format!(
+                    "{id:?} still waits for update {update}, and no message is in flight"
+                ));
+            }
+
+            // We cannot tell where a query is if no replica holds it back, so it may wait for any of them.
+            let waits = Waits::new(model, state);
+            if waits.replicas.iter().all(|replica| waits.could_answer(replica, id)) {
+                return needless(format!(
+                    "{id:?} still waits for its query, although each replica has applied all that it has seen"
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
+fn needless(wait: String) -> Result<(), Violation> {
+    Err(Violation {
+        breaks: Some(AVAILABILITY),
+        reason: format!("{wait}.\nIf a partition begins now, the client waits without need"),
+    })
+}
