@@ -467,14 +467,16 @@ impl Cluster {
     }
 }
 
-/// Describes the cluster in several lines: its bounds, its features, and the script of each client.
+/// Describes the cluster in several lines: its bounds, its features, and the script of each client. `{:#}` leaves
+/// out the bound on gossip, which the folded form does not have.
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replicas, gossip_in_flight, retries, features, .. } = self;
-        write!(
-            f,
-            "  replicas: {replicas}, gossip in flight: {gossip_in_flight}, retries: {retries}"
-        )?;
+        write!(f, "  replicas: {replicas}")?;
+        if !f.alternate() {
+            write!(f, ", gossip in flight: {gossip_in_flight}")?;
+        }
+        write!(f, ", retries: {retries}")?;
         if self.has(Feature::Crashes) {
             write!(f, ", crashes in a run: 1")?;
         }

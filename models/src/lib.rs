@@ -15,7 +15,8 @@
 //! `availability.rs` judges who may wait, `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it
 //! fails. [`history`] keeps the books of a run, and [`assumptions`] notices an edit that would mislead a
 //! search. [`memory`] tells a search when to give up, and [`test_cluster`] serves tests that deliver messages
-//! by hand. [`compact`] is a faster form of the same model, for a cluster from the command line.
+//! by hand. [`compact`] and [`folded`] are faster forms of the same model, for a cluster from the command
+//! line.
 //!
 //! The models of consensus, reconfiguration and the store are in `models/large/catalogue`, and their
 //! properties are listed in its `src/properties/mod.rs`.
@@ -27,6 +28,7 @@ pub mod compact;
 mod diagnosis;
 pub mod explorer;
 mod fair_run;
+pub mod folded;
 pub mod history;
 pub mod memory;
 pub mod model;

@@ -15,6 +15,7 @@ use crate::{
     clusters::{Cluster, Feature},
     explorer,
     fair_run::LastRun,
+    folded::Doubt,
     history::{self, History},
     own_properties, properties, script,
     seeded_bugs::Variant,
@@ -69,10 +70,23 @@ pub struct ClusterModel {
     pub own_properties: Vec<Property<Self>>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
     pub steps_max: usize,
-    /// Whether a search first tries the [compact form](crate::compact), which ignores the witness.
-    pub is_compact: bool,
+    /// The forms of the model that a search uses.
+    pub form: Form,
     /// The progress of the search, which all clones of this model share.
     pub progress: Arc<Progress>,
+}
+
+/// A way to search a model. Only the plain form looks for the witness.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Form {
+    /// Stateright visits each state of [`ClusterModel`] itself.
+    Plain,
+    /// The [compact form](crate::compact), or the plain one if that does not apply.
+    Compact,
+    /// Only the [folded form](crate::folded), which never finds a counterexample.
+    Folded,
+    /// A short search of the compact form, then the folded one, and after a doubt the rest of the first.
+    Fastest,
 }
 
 /// What a search has done and learnt so far. Another thread can watch its counters.
@@ -86,6 +100,8 @@ pub struct Progress {
     pub random_steps: AtomicUsize,
     /// The reason why the search has turned from the compact form to the plain one, if it has.
     pub plain_form_reason: OnceLock<String>,
+    /// The reason why the folded form has given no verdict, if the search has tried it in vain.
+    pub doubt: OnceLock<Doubt>,
     /// Whether the search also tries the runs in which a response arrives late. See `is_urgent`.
     pub delays_responses: AtomicBool,
     /// The edits of the protocol that would mislead the search.
@@ -110,7 +126,7 @@ impl ClusterModel {
             system,
             own_properties: own_properties::all(),
             steps_max: STEPS_MAX,
-            is_compact: false,
+            form: Form::Plain,
             progress: Arc::default(),
         }
     }

@@ -7,10 +7,11 @@
 //! rest of a run after all faults have stopped (`fair_run.rs`).
 
 use crate::{
-    compact::CompactModel,
+    compact::{self, CompactModel},
     diagnosis,
     fair_run::FairRun,
-    model::{Action, ClusterModel, State},
+    folded::{Doubt, FoldedModel},
+    model::{Action, ClusterModel, Form, State},
     properties::{self, Finding, PROGRESS},
 };
 use stateright::{
@@ -31,6 +32,8 @@ const SHORTENING_STEPS_MAX: usize = 50_000;
 pub struct Report {
     /// The number of different states that stateright has reached.
     pub states: usize,
+    /// Whether these are states of the folded form, each of which stands for very many.
+    pub is_folded: bool,
     /// The verdict on the model.
     pub outcome: Outcome,
 }
@@ -58,6 +61,8 @@ pub enum Obstacle {
     Memory,
     /// Different states have the same hash, so stateright would skip some of them.
     IncompleteHash,
+    /// The search was to use only the folded form, which has a doubt.
+    Doubt(Doubt),
     /// A handler does not return.
     Hang,
     /// Code outside the handlers has panicked.
@@ -118,8 +123,14 @@ pub(crate) fn prepare(model: &ClusterModel) {
 }
 
 fn search_some_form(model: &ClusterModel) -> Report {
-    if !model.is_compact {
-        return search_plain(model);
+    match model.form {
+        Form::Plain => return search_plain(model),
+        Form::Folded => {
+            return search_folded(model).unwrap_or_else(|doubt| {
+                Report::new(0, Outcome::Unfinished(Obstacle::Doubt(doubt)))
+            });
+        }
+        Form::Compact | Form::Fastest => {}
     }
 
     match search_compact(model) {
@@ -130,7 +141,7 @@ fn search_some_form(model: &ClusterModel) -> Report {
             // The cluster was chosen for a faster form, so the plain one may never get deep.
             let random = random_runs(model, model.clone(), EffectiveActions(model.clone()));
             match Counterexample::from_checker(&random) {
-                Some(found) => Report { states: 0, outcome: shorten_briefly(model, found) },
+                Some(found) => Report::new(0, shorten_briefly(model, found)),
                 None => search_plain(model),
             }
         }
@@ -154,7 +165,7 @@ fn search_plain(model: &ClusterModel) -> Report {
     } else {
         Outcome::Holds
     };
-    Report { states, outcome }
+    Report::new(states, outcome)
 }
 
 /// Searches the [compact form](crate::compact) of a model. Fails with the reason if only the plain form can
@@ -173,12 +184,21 @@ fn search_compact(model: &ClusterModel) -> Result<Report, String> {
     let mut found = checker.discoveries();
 
     // Random runs come before a long search, because that can fill the memory before it gets deep.
-    if found.is_empty() && checker.state_count() >= quick_steps {
+    let is_large = checker.state_count() >= quick_steps;
+    if found.is_empty() && is_large {
         found = random_runs(model, compact.clone(), UniformChooser).discoveries();
-        if found.is_empty() && checker.state_count() < model.steps_max {
-            checker = search_up_to(model.steps_max);
-            found = checker.discoveries();
-        }
+    }
+
+    // The folded form is worth trying even in a small cluster, because it covers more runs.
+    if found.is_empty() && model.form == Form::Fastest {
+        match search_folded(model) {
+            Ok(report) => return Ok(report),
+            Err(doubt) => model.progress.doubt.get_or_init(|| doubt),
+        };
+    }
+    if found.is_empty() && is_large && checker.state_count() < model.steps_max {
+        checker = search_up_to(model.steps_max);
+        found = checker.discoveries();
     }
 
     let states = checker.unique_state_count();
@@ -190,11 +210,28 @@ fn search_compact(model: &ClusterModel) -> Result<Report, String> {
     } else if let Some(obstacle) = obstacle(model, &checker) {
         Outcome::Unfinished(obstacle)
     } else if compact.has_irregular_choice() {
-        return Err("the choice of a replica does not just send it one request".into());
+        return Err(compact::IRREGULAR_CHOICE.into());
     } else {
         Outcome::Holds
     };
-    Ok(Report { states, outcome })
+    Ok(Report::new(states, outcome))
+}
+
+/// Searches the [folded form](crate::folded) of a model. Succeeds only if all properties hold.
+fn search_folded(model: &ClusterModel) -> Result<Report, Doubt> {
+    if properties::first_on_whole_state(model).is_some() {
+        return Err(Doubt::Unsupported("a property may look at the whole state"));
+    }
+
+    let folded = FoldedModel::new(model);
+    let checker = wait(model, limited(model, folded.clone(), model.steps_max).spawn_bfs());
+    if let Some(doubt) = folded.doubt() {
+        return Err(doubt);
+    }
+    if obstacle(model, &checker).is_some() {
+        return Err(Doubt::TooLarge);
+    }
+    Ok(Report { states: checker.unique_state_count(), is_folded: true, outcome: Outcome::Holds })
 }
 
 /// Prepares a search of one form of a model, which stops at the first violation or after this many steps.
@@ -304,6 +341,13 @@ fn wait<M: Model, C: Checker<M>>(model: &ClusterModel, checker: C) -> C {
         thread::sleep(Duration::from_millis(5));
     }
     checker.join()
+}
+
+impl Report {
+    /// Creates the report of a search of the plain or the compact form.
+    pub fn new(states: usize, outcome: Outcome) -> Self {
+        Self { states, is_folded: false, outcome }
+    }
 }
 
 impl Counterexample {

@@ -13,7 +13,7 @@ mod watch;
 
 use chinwag_models::{
     clusters::{CLUSTERS, Cluster, Feature},
-    model::ClusterModel,
+    model::{ClusterModel, Form},
     properties,
     seeded_bugs::{
         self, Variant,
@@ -93,7 +93,7 @@ struct ModelOptions {
     #[arg(long, value_name = "BUG")]
     seeded_bug: Option<String>,
     /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound, or 1
-    /// for a cluster of your own
+    /// for a cluster of your own. The folded form needs no such bound
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
     /// Give up after trying N steps in one model [default: 10000000 for a cluster of your own, 50000000
@@ -211,7 +211,9 @@ impl ModelOptions {
 
         let models = clusters.into_iter().map(|cluster| {
             let mut model = ClusterModel::new(cluster, variant);
-            model.is_compact = own_cluster.is_some() && !self.own_cluster.plain;
+            if own_cluster.is_some() {
+                model.form = self.own_cluster.form();
+            }
             if let Some(bound) = self.in_flight {
                 model.cluster.gossip_in_flight = bound.into();
             }
@@ -219,7 +221,7 @@ impl ModelOptions {
                 model.steps_max = steps_max.get();
             } else if properties::first_on_whole_state(&model).is_some() {
                 model.steps_max = WIDER_STEPS_MAX;
-            } else if model.is_compact {
+            } else if model.form != Form::Plain {
                 model.steps_max = COMPACT_STEPS_MAX;
             } else if own_cluster.is_some() || self.in_flight.is_some() {
                 model.steps_max = WIDER_STEPS_MAX;

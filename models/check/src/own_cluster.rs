@@ -4,6 +4,7 @@
 use chinwag_models::{
     Transcript,
     clusters::{Cluster, Feature},
+    model::Form,
     script, witnesses,
 };
 use chinwag_proto::{actor::Line, causal::ReplicaId, membership::MEMBERS_MAX, service::Request};
@@ -52,9 +53,12 @@ pub struct Options {
     /// Faults and settings, such as crashes,pulls. --list names them
     #[arg(long, value_name = "FEATURES", value_delimiter = ',')]
     with: Vec<String>,
-    /// Search without the reductions of the compact form, which takes far longer
+    /// Search only the plain form, which takes far longer
     #[arg(long)]
-    pub plain: bool,
+    plain: bool,
+    /// Search only the folded form, which says PASSED or UNKNOWN, and never shows a run
+    #[arg(long, conflicts_with = "plain")]
+    folded: bool,
 }
 
 type Script = Vec<Line<Transcript>>;
@@ -89,6 +93,17 @@ impl Options {
         validate_messages(&scripts)?;
         validate_features(&cluster, &scripts)?;
         Ok(Some(cluster))
+    }
+
+    /// Returns the way to search the cluster.
+    pub fn form(&self) -> Form {
+        if self.plain {
+            Form::Plain
+        } else if self.folded {
+            Form::Folded
+        } else {
+            Form::Fastest
+        }
     }
 
     /// Formats the options as arguments, each after a space.

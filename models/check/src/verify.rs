@@ -24,6 +24,9 @@ Or search a smaller cluster of your own. Each of these saves a large factor:
   - take away a replica, a request, or a feature
   - lower --retries or --in-flight";
 
+const FAIR_ORDER: &str =
+    "Once the faults stop, the timers fire in one fixed order. No other order was tried.";
+
 /// Searches the models, and prints the verdict. After a violation, it suggests an `explore` command that ends
 /// with `arguments`.
 pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
@@ -182,6 +185,9 @@ fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
              Hash all that `==` compares."
                 .into()
         }
+        Obstacle::Doubt(doubt) => {
+            format!("{doubt}.\nTo look for a counterexample, leave out --folded.")
+        }
         Obstacle::Hang => "a handler does not return.\nLook for an endless loop.".into(),
         Obstacle::Panic => "of the panic above.".into(),
     };
@@ -255,16 +261,34 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
     }
     writeln!(out)?;
 
-    let Report { states, outcome } = watch::search(model);
-    if let Some(reason) = model.progress.plain_form_reason.get() {
-        writeln!(
-            out,
-            "The compact search does not apply, because {reason}. This is the plain one."
-        )?;
+    let Report { states, is_folded, outcome } = watch::search(model);
+    if is_folded {
+        if let Outcome::Holds = outcome {
+            print_coverage_of_folded_form(&model.cluster, states)?;
+        }
+        return Ok(outcome);
     }
+
+    if let Some(doubt) = model.progress.doubt.get() {
+        writeln!(out, "The folded form gives no verdict, because {doubt}.")?;
+    }
+    if let Some(reason) = model.progress.plain_form_reason.get() {
+        writeln!(out, "This is the plain search, because {reason}.")?;
+    }
+
     // Random runs count no states.
     if states > 0 {
         writeln!(out, "Stateright has reached {states} states.")?;
+    }
+    if let Outcome::Holds = outcome {
+        let Cluster { gossip_in_flight, retries, .. } = model.cluster;
+        writeln!(
+            out,
+            "Covered:     every order of steps, with lost and reordered gossip.\n\
+             Not covered: duplicated messages, a timer while the gossip in flight is at its bound of \
+             {gossip_in_flight} (--in-flight),\n             and retries beyond {retries} before the faults \
+             stop.\n{FAIR_ORDER}"
+        )?;
     }
 
     let random_steps = model.progress.random_steps.load(Relaxed);
@@ -275,6 +299,20 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
         )?;
     }
     Ok(outcome)
+}
+
+fn print_coverage_of_folded_form(cluster: &Cluster, states: usize) -> Result<()> {
+    let retries = cluster.retries;
+    writeln!(
+        io::stdout(),
+        "Stateright has searched the folded form. Each of its {states} folded states stands for many plain \
+         ones.\n\
+         Covered:     every order of steps, with any amount of gossip in flight, lost, reordered and \
+         duplicated.\n\
+         Not covered: duplicated messages of clients, and retries beyond {retries} before gossip has \
+         settled.\n{FAIR_ORDER}"
+    )?;
+    Ok(())
 }
 
 /// Prints a line for each model, up to the first violation. Returns the model with the worst outcome.
@@ -295,7 +333,7 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
     let mut worst = (&models[0], Outcome::Holds);
     for (model, report) in models.iter().zip(watch::start_searches(models)) {
         let cluster = &model.cluster;
-        let Report { states, outcome } = watch::wait_for(model, &report);
+        let Report { states, outcome, .. } = watch::wait_for(model, &report);
 
         let result = match outcome {
             Outcome::Holds => "ok",
@@ -322,7 +360,10 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
 /// Returns whether a search that has given up is still running, or has taken its thread with it.
 fn must_exit(obstacle: Obstacle) -> bool {
     match obstacle {
-        Obstacle::StepLimit | Obstacle::EndlessRun | Obstacle::IncompleteHash => false,
+        Obstacle::StepLimit
+        | Obstacle::EndlessRun
+        | Obstacle::IncompleteHash
+        | Obstacle::Doubt(_) => false,
         Obstacle::Memory | Obstacle::Hang | Obstacle::Panic => true,
     }
 }
@@ -334,7 +375,7 @@ fn is_own(cluster: &Cluster) -> bool {
 /// Describes a cluster in several lines, below a heading.
 pub fn describe(cluster: &Cluster) -> String {
     if is_own(cluster) {
-        return format!("Your cluster:\n{cluster}");
+        return format!("Your cluster:\n{cluster:#}");
     }
     format!("Model `{}`: {}\n{cluster}", cluster.name, cluster.witness.name)
 }

@@ -90,7 +90,7 @@ pub fn wait_for(model: &ClusterModel, report: &Receiver<Report>) -> Report {
             break Obstacle::Memory;
         }
     };
-    Report { states: states(), outcome: Outcome::Unfinished(obstacle) }
+    Report::new(states(), Outcome::Unfinished(obstacle))
 }
 
 /// A line that shows the states and the rate of a search once a second, if standard error is a terminal.

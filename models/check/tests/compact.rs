@@ -5,7 +5,8 @@ use chinwag_models::{
     Transcript,
     clusters::{CLUSTERS, Cluster, Feature},
     compact::quiet_states,
-    model::ClusterModel,
+    folded::count_covered_states,
+    model::{ClusterModel, Form},
     search::{Outcome, search},
     seeded_bugs::{
         Variant,
@@ -40,7 +41,7 @@ const LATE_RESPONSE: Cluster = Cluster {
 };
 
 fn compact(cluster: Cluster, variant: Variant) -> ClusterModel {
-    ClusterModel { is_compact: true, ..ClusterModel::new(cluster, variant) }
+    ClusterModel { form: Form::Compact, ..ClusterModel::new(cluster, variant) }
 }
 
 #[test]
@@ -83,7 +84,7 @@ fn irregular_choice_gets_the_plain_search() {
 
     let reason = model.progress.plain_form_reason.get();
     assert!(reason.is_some_and(|reason| reason.contains("the choice of a replica")), "{reason:?}");
-    assert_eq!(states, search(&ClusterModel { is_compact: false, ..model }).states);
+    assert_eq!(states, search(&ClusterModel { form: Form::Plain, ..model }).states);
 }
 
 #[test]
@@ -92,8 +93,8 @@ fn unexpected_response_makes_the_search_delay_responses() {
     let pair = Cluster { clients: &["write:1@rm0", "read@rm0"], ..single };
 
     for (cluster, quirk) in [(single, Quirk::RespondsTwice), (pair, Quirk::ForwardsResponses)] {
-        for is_compact in [true, false] {
-            let model = ClusterModel { is_compact, ..with_quirk(cluster, quirk) };
+        for form in [Form::Plain, Form::Compact, Form::Fastest] {
+            let model = ClusterModel { form, ..with_quirk(cluster, quirk) };
 
             let outcome = search(&model).outcome;
 
@@ -103,16 +104,18 @@ fn unexpected_response_makes_the_search_delay_responses() {
     }
 }
 
-/// The state after a gossip timer is not stored, and no continuation passes through this one.
+/// No continuation passes through the state in which this timer fires.
 #[test]
 fn violation_in_a_gossip_timer_is_found() {
     let cluster =
         Cluster { clients: &["write:1@rm0", "write:2@rm0"], features: &[], ..LATE_RESPONSE };
 
     for quirk in [Quirk::PanicsInEarlyGossip, Quirk::WritesInEarlyGossip] {
-        let outcome = search(&with_quirk(cluster, quirk)).outcome;
+        let compact = search(&with_quirk(cluster, quirk));
+        let folded = search(&ClusterModel { form: Form::Folded, ..with_quirk(cluster, quirk) });
 
-        assert!(matches!(outcome, Outcome::Violated(_)), "{quirk:?}");
+        assert!(matches!(compact.outcome, Outcome::Violated(_)), "{quirk:?}");
+        assert!(matches!(folded.outcome, Outcome::Unfinished(_)), "{quirk:?}");
     }
 }
 
@@ -234,13 +237,15 @@ fn exit_code(cluster: &Cluster, options: &[&str]) -> Option<i32> {
 proptest! {
     #[test]
     #[ignore = "slow: searches hundreds of clusters"]
-    fn both_forms_agree_on_random_clusters(cluster in any_cluster(), bug in 0..BUGS.len()) {
+    fn all_forms_agree_on_random_clusters(cluster in any_cluster(), bug in 0..BUGS.len()) {
         let limit = "--steps-max=30000";
         let verdict = exit_code(&cluster, &["--plain", limit]);
         prop_assume!(!matches!(verdict, Some(2 | 3)));
 
         let [plain, compact] = quiet_states(&ClusterModel::new(cluster, Variant::CORRECT));
         prop_assert!(plain == compact);
+        let [all, covered] = count_covered_states(&ClusterModel::new(cluster, Variant::CORRECT));
+        prop_assert_eq!(all, covered);
         prop_assert_eq!([verdict, exit_code(&cluster, &[])], [Some(0); 2]);
 
         let bug = format!("--seeded-bug={}", BUGS[bug].0);

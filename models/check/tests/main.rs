@@ -4,6 +4,7 @@ mod process;
 
 mod compact;
 mod explorer;
+mod folded;
 mod own_cluster;
 mod properties;
 mod udp;

@@ -106,7 +106,7 @@ fn one_crash_finds_a_missing_journal() {
 #[test]
 fn repeated_crashes_reach_other_states() {
     let states = |with| {
-        let text = check(&["--client=write:1@rm0", with], 0);
+        let text = check(&["--client=write:1@rm0", with, "--plain"], 0);
         text.lines().find(|line| line.ends_with(" states.")).unwrap().to_owned()
     };
 
@@ -199,6 +199,23 @@ fn search_that_meets_its_limit_gets_no_verdict() {
 
     assert_is_unknown(&text, "--steps-max 1000.");
     assert!(text.contains("It has also made random runs"), "{text}");
+}
+
+#[test]
+fn pass_says_what_it_covers() {
+    let folded = check(&["--replicas=3"], 0);
+    let plain = check(&["--client=write:1", "--in-flight=2", "--plain"], 0);
+
+    assert!(folded.contains("any amount of gossip") && !folded.contains("has reached"), "{folded}");
+    assert!(folded.contains("retries beyond 0 before gossip has settled"), "{folded}");
+    assert!(plain.contains("its bound of 2") && !plain.contains("any amount"), "{plain}");
+}
+
+#[test]
+fn folded_form_alone_never_says_failed() {
+    let text = check(&["--folded", "--seeded-bug=answers too early"], 3);
+
+    assert_is_unknown(&text, "leave out --folded");
 }
 
 #[test]

@@ -1,10 +1,11 @@
 //! Edits that a reader makes to the properties or to the protocol, none of which may get a wrong pass.
 
+use crate::folded::folded;
 use chinwag_models::{
     Transcript,
     assumptions::Samples,
     clusters::{Cluster, Feature},
-    model::{ClusterModel, State, in_flight, replica_state},
+    model::{ClusterModel, Form, State, in_flight, replica_state},
     own_properties::Property,
     properties::{self, AVAILABILITY, CONSISTENCY, PROGRESS, QUIESCENCE},
     search::{Counterexample, Obstacle, Outcome, search},
@@ -34,10 +35,8 @@ const SESSION: Cluster = Cluster {
 
 /// Returns a model of the correct protocol for each form in which a search can begin.
 fn each_form(cluster: Cluster) -> [ClusterModel; 2] {
-    [false, true].map(|is_compact| ClusterModel {
-        is_compact,
-        ..ClusterModel::new(cluster, Variant::CORRECT)
-    })
+    [Form::Plain, Form::Fastest]
+        .map(|form| ClusterModel { form, ..ClusterModel::new(cluster, Variant::CORRECT) })
 }
 
 #[track_caller]
@@ -173,6 +172,8 @@ fn each_edit_breaks_its_guarantee() {
 
             assert_eq!(run.findings[0].violation.breaks, Some(guarantee), "{edit:?}: {run}");
         }
+        let folded = search(&edited(folded(cluster, Variant::CORRECT), edit));
+        assert!(matches!(folded.outcome, Outcome::Unfinished(_)), "{edit:?}");
     }
 }
 

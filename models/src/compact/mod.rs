@@ -1,13 +1,13 @@
-//! The *compact form* of a cluster's model, with which stateright searches three replicas in seconds.
+//! The *compact form* of a cluster's model, which finds counterexamples in clusters that are too large for
+//! the plain one. The [folded form](crate::folded) builds on it.
 //!
 //! It has no rules of its own. The *plain form*, [`ClusterModel`], performs each step of an actor once, and
-//! `tables.rs` remembers the result, so a state is only a few numbers. Four reductions then leave far fewer
+//! `tables.rs` remembers the result, so a state is only a few numbers. Three reductions then leave far fewer
 //! states:
 //!
 //! 1. An urgent delivery (`model.rs`) and a recovery belong to the step that causes them.
 //! 2. A request for any replica is one packet, which chooses its replica when it arrives.
-//! 3. A state that differs from a stored one only by gossip that was just sent is expanded, but not stored.
-//! 4. A message other than gossip is lost only at the end of a run. Until then it is merely late.
+//! 3. A message other than gossip is lost only at the end of a run. Until then it is merely late.
 //!
 //! `docs/learn/stateright.md#why-the-compact-search-loses-nothing` gives the reasons. They hold only for the
 //! built-in properties, so a property of a reader needs the plain form.
@@ -26,7 +26,12 @@ use std::{
     hash::Hash,
     sync::{Arc, Mutex, MutexGuard, atomic::Ordering::Relaxed},
 };
-use tables::{CompactState, MoveId, Tables};
+use tables::Tables;
+pub(crate) use tables::{CompactState, HistoryId, Input, LocalId, MoveId, PacketId};
+
+/// Describes what reduction 2 does not allow for.
+pub(crate) const IRREGULAR_CHOICE: &str =
+    "the choice of a replica does not just send it one request";
 
 /// The compact form of a model. Its clones share their tables, which serve one thread at a time.
 #[derive(Clone)]
@@ -35,23 +40,26 @@ pub(crate) struct CompactModel(Arc<Mutex<Reducer>>);
 /// An action of the compact form.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Transition {
-    /// A timer that sends gossip first.
-    gossip: Option<MoveId>,
-    last: MoveId,
+    made: MoveId,
     next: CompactState,
 }
 
 /// Finds the transitions of a state, and judges its liveness.
-struct Reducer {
-    tables: Tables,
+pub(crate) struct Reducer {
+    pub tables: Tables,
     /// The verdict of the liveness properties, for each state between two rounds of a continuation.
     live: AHashMap<u64, bool>,
 }
 
+impl From<Reducer> for CompactModel {
+    fn from(reducer: Reducer) -> Self {
+        Self(Arc::new(Mutex::new(reducer)))
+    }
+}
+
 impl CompactModel {
     pub fn new(model: &ClusterModel) -> Self {
-        let reducer = Reducer { tables: Tables::new(model), live: AHashMap::new() };
-        Self(Arc::new(Mutex::new(reducer)))
+        Reducer::new(model).into()
     }
 
     /// Returns whether the choice of a replica has ever done something other than sending it one request.
@@ -64,7 +72,7 @@ impl CompactModel {
     pub fn plain_run(&self, path: &[Transition]) -> Vec<Action> {
         let tables = &self.lock().tables;
         let model = &tables.model;
-        let moves = path.iter().flat_map(|step| step.gossip.into_iter().chain([step.last]));
+        let moves = path.iter().map(|step| step.made);
         let mut wanted: Vec<_> =
             moves.flat_map(|id| tables[id].choice.iter().chain([&tables[id].action])).collect();
 
@@ -89,7 +97,7 @@ impl CompactModel {
         run
     }
 
-    fn lock(&self) -> MutexGuard<'_, Reducer> {
+    pub fn lock(&self) -> MutexGuard<'_, Reducer> {
         self.0.lock().expect("the plain form catches a handler's panic")
     }
 }
@@ -106,10 +114,15 @@ impl Model for CompactModel {
     fn actions(&self, state: &CompactState, actions: &mut Vec<Transition>) {
         let mut reducer = self.lock();
         reducer.tables.model.progress.calls.fetch_add(1, Relaxed);
-        reducer.expand(state, actions);
 
-        // Stateright ends a random run at its first repeated state.
-        actions.retain(|transition| transition.next != *state);
+        for made in reducer.tables.allowed_moves(state) {
+            // Stateright ends a random run at its first repeated state.
+            if let Some(next) = reducer.take(state, made)
+                && next != *state
+            {
+                actions.push(Transition { made, next });
+            }
+        }
     }
 
     fn next_state(&self, _: &CompactState, transition: Transition) -> Option<CompactState> {
@@ -124,6 +137,10 @@ impl Model for CompactModel {
 }
 
 impl Reducer {
+    pub fn new(model: &ClusterModel) -> Self {
+        Self { tables: Tables::new(model), live: AHashMap::new() }
+    }
+
     fn all_properties_hold(&mut self, state: &CompactState) -> bool {
         if !state.is_safe {
             return false;
@@ -147,65 +164,26 @@ impl Reducer {
         false
     }
 
-    /// Lists the transitions of a state: each move, except that the sending of gossip is joined with each
-    /// move after it.
-    fn expand(&mut self, state: &CompactState, transitions: &mut Vec<Transition>) {
-        let mut direct = Vec::new();
-        let mut sends = Vec::new();
-        for last in self.tables.allowed_moves(state) {
-            let Some(next) = self.take(state, last) else { continue };
-            if self.tables.only_sends_gossip(state, last) {
-                sends.push((last, next));
-            } else {
-                direct.push(Transition { gossip: None, last, next });
-            }
-        }
-
-        for (timer, sent) in sends {
-            for last in self.tables.allowed_moves(&sent) {
-                let without_gossip = direct.iter().find(|transition| transition.last == last);
-                if without_gossip.is_some_and(|other| self.commutes(timer, &sent, other)) {
-                    continue;
-                }
-                if let Some(next) = self.take(&sent, last) {
-                    transitions.push(Transition { gossip: Some(timer), last, next });
-                }
-            }
-        }
-        transitions.append(&mut direct);
-    }
-
-    /// Returns whether a timer, which has led to the state `sent`, can just as well send its gossip after the
-    /// `other` move. The search then expands their common result when it comes to that move's own result.
-    fn commutes(&mut self, timer: MoveId, sent: &CompactState, other: &Transition) -> bool {
-        if !self.tables.allows(&other.next, timer) {
-            return false;
-        }
-        if self.tables[timer].actor != self.tables[other.last].actor {
-            return true;
-        }
-
-        self.tables.is_set(&other.next, timer)
-            && self.tables.only_sends_gossip(&other.next, timer)
-            && self.take(&other.next, timer) == self.take(sent, other.last)
-    }
-
     /// Makes a move, and the urgent deliveries after it. Returns `None` if it has no effect.
-    fn take(&mut self, state: &CompactState, id: MoveId) -> Option<CompactState> {
+    pub fn take(&mut self, state: &CompactState, id: MoveId) -> Option<CompactState> {
         let mut next = state.clone();
         if !self.tables.perform(&mut next, id) {
             return None;
         }
 
-        while let Some(delivery) = self.tables.urgent_delivery(&next) {
-            self.tables.perform(&mut next, delivery);
-        }
+        self.deliver_urgent(&mut next);
         Some(next)
+    }
+
+    pub fn deliver_urgent(&mut self, state: &mut CompactState) {
+        while let Some(delivery) = self.tables.urgent_delivery(state) {
+            self.tables.perform(state, delivery);
+        }
     }
 
     /// Returns the quiet state in which the late messages are lost. Returns `None` if a message must arrive,
     /// or is gossip, whose loss is an ordinary move.
-    fn lose_all(&mut self, state: &CompactState) -> Option<CompactState> {
+    pub fn lose_all(&mut self, state: &CompactState) -> Option<CompactState> {
         if state.gossip_in_flight > 0 {
             return None;
         }
@@ -223,7 +201,7 @@ impl Reducer {
 
     /// Judges the liveness of a quiet state. Most continuations end in the same few states, so this skips
     /// ahead until a state repeats, and lets the plain form's properties continue from there.
-    fn is_live(&mut self, start: &CompactState) -> bool {
+    pub fn is_live(&mut self, start: &CompactState) -> bool {
         let mut state = start.clone();
         let mut steps_left = self.tables.model.cluster.run_length_max();
         let mut visited = Vec::new();
@@ -270,27 +248,28 @@ impl Reducer {
 /// Tests compare the two sets.
 pub fn quiet_states(model: &ClusterModel) -> [BTreeSet<u64>; 2] {
     let compact = CompactModel::new(model);
-    let of_plain = collect_from(model, |state| {
-        fair_run::is_quiet(state).then(|| compact.lock().tables.pack(state))
+    let [mut of_plain, mut of_compact] = [BTreeSet::new(), BTreeSet::new()];
+
+    visit_all(model, |state| {
+        if fair_run::is_quiet(state) {
+            of_plain.insert(compact.lock().tables.pack(state).fingerprint);
+        }
     });
-    let of_compact = collect_from(&compact, |state| compact.lock().lose_all(state));
+    visit_all(&compact, |state| {
+        of_compact.extend(compact.lock().lose_all(state).map(|quiet| quiet.fingerprint));
+    });
     [of_plain, of_compact]
 }
 
-/// Visits all states of a model, and returns the fingerprints of what `select` makes of them.
-fn collect_from<M: Model<State: Hash>>(
-    model: &M,
-    select: impl Fn(&M::State) -> Option<CompactState>,
-) -> BTreeSet<u64> {
-    let mut selected = BTreeSet::new();
+/// Visits each state of a finite model once.
+pub(crate) fn visit_all<M: Model<State: Hash>>(model: &M, mut visit: impl FnMut(&M::State)) {
     let mut visited = BTreeSet::new();
     let mut open = model.init_states();
 
     while let Some(state) = open.pop() {
         if visited.insert(fingerprint(&state)) {
-            selected.extend(select(&state).map(|state| state.fingerprint));
+            visit(&state);
             open.extend(model.next_states(&state));
         }
     }
-    selected
 }

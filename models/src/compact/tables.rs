@@ -12,7 +12,7 @@ use crate::{
 use ahash::AHashMap;
 use chinwag_proto::{
     Timer,
-    actor::{ActorState, Sortable, Stored},
+    actor::{ActorState, ClientState, Sortable, Stored},
     causal::ReplicaId,
 };
 use smallvec::SmallVec;
@@ -29,7 +29,7 @@ use std::{
 /// Declares the type of the indexes into one list of [`Tables`].
 macro_rules! index {
     ($name:ident, $list:ident: $item:ty) => {
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub(crate) struct $name(pub u32);
 
         impl Index<$name> for Tables {
@@ -51,9 +51,9 @@ index!(HistoryId, histories: History);
 #[derive(Clone, Debug)]
 pub(crate) struct CompactState {
     /// The state of each actor.
-    locals: SmallVec<[LocalId; 8]>,
+    pub locals: SmallVec<[LocalId; 8]>,
     pub packets: SmallVec<[PacketId; 6]>,
-    history: HistoryId,
+    pub history: HistoryId,
     pub gossip_in_flight: u32,
     /// The sum of the fingerprints of the packets, the history, and the local states.
     pub fingerprint: u64,
@@ -67,10 +67,10 @@ pub(crate) struct Local {
     timers: Timers<Timer>,
     storage: Option<Stored<Transcript>>,
     /// The actor's timeouts, and its crash.
-    moves: Vec<MoveId>,
+    pub moves: Vec<MoveId>,
     fingerprint: u64,
     /// The fingerprint of all that the safety properties get to see of the actor.
-    observed: u64,
+    pub observed: u64,
 }
 
 /// A message in flight.
@@ -78,7 +78,7 @@ pub(crate) struct Packet {
     /// The message on its way to the first of its possible receivers.
     pub envelope: Envelope<Sortable<Transcript>>,
     /// Its delivery to each of them.
-    deliveries: Vec<MoveId>,
+    pub deliveries: Vec<MoveId>,
     pub loss: MoveId,
     is_gossip: bool,
     /// Whether the plain form delivers it at once.
@@ -123,16 +123,16 @@ pub(crate) struct Tables {
     pub model: ClusterModel,
     /// A state without timers and messages, into which one actor is put for a step.
     blank: State,
-    pub locals: Vec<Local>,
+    locals: Vec<Local>,
     packets: Vec<Packet>,
     moves: Vec<Move>,
     histories: Vec<History>,
     /// The index of each item in the lists above, by its fingerprint.
     indexes: AHashMap<u64, u32>,
     /// The steps so far. A timer without effect has none.
-    pub steps: AHashMap<Input, Option<Step>>,
-    /// The verdict of the safety properties, by the sum of [`Local::observed`] and by the history.
-    safe: AHashMap<(u64, HistoryId), bool>,
+    steps: AHashMap<Input, Option<Step>>,
+    /// The verdict of the safety properties, by [`Tables::observed`].
+    safe: AHashMap<u64, bool>,
     /// Whether the choice of a replica has ever done something other than sending it one request.
     pub has_irregular_choice: bool,
 }
@@ -158,6 +158,11 @@ impl Tables {
 
     pub fn history(&self, state: &CompactState) -> &History {
         &self[state.history]
+    }
+
+    /// Returns each history that a step has made so far.
+    pub fn all_histories(&self) -> impl Iterator<Item = HistoryId> + use<> {
+        (0..self.histories.len() as u32).map(HistoryId)
     }
 
     // ---- moves ----
@@ -190,28 +195,6 @@ impl Tables {
     pub fn allows(&self, state: &CompactState, id: MoveId) -> bool {
         let gossip = state.gossip_in_flight as usize;
         state.is_safe && self.model.is_within_bounds(self.history(state), gossip, &self[id].action)
-    }
-
-    /// Returns whether the timer of a timeout is running.
-    pub fn is_set(&self, state: &CompactState, timer: MoveId) -> bool {
-        self[state.locals[self[timer].actor]].moves.contains(&timer)
-    }
-
-    /// Returns whether a move is a replica's timeout that sends gossip to replicas, and does nothing that a
-    /// client, a bound on faults or a safety property could notice.
-    pub fn only_sends_gossip(&mut self, state: &CompactState, id: MoveId) -> bool {
-        if !matches!(self[id].action, Action::Timeout(at, _) if self.model.is_replica(at)) {
-            return false;
-        }
-
-        let input = self.input(state, id);
-        let Some(Step { local, history, sent }) = self.step(input) else { return false };
-        let is_for_peer =
-            |sent: &Packet| sent.is_gossip && self.model.is_replica(sent.envelope.dst);
-        history == input.history
-            && self[local].observed == self[input.local].observed
-            && !sent.is_empty()
-            && sent.iter().all(|&packet| is_for_peer(&self[packet]))
     }
 
     /// Finds the delivery of a response to a client that awaits nothing else.
@@ -262,6 +245,33 @@ impl Tables {
             state.is_safe = state.is_safe && self.is_safe(state);
         }
         true
+    }
+
+    /// Makes only that part of a replica's step which concerns the clients: its request leaves the network,
+    /// and its responses enter it.
+    pub fn perform_outside(
+        &self,
+        state: &mut CompactState,
+        made: Option<MoveId>,
+        history: HistoryId,
+        responses: &[PacketId],
+    ) {
+        if let Some(request) = made.and_then(|id| self[id].packet) {
+            self.remove(state, request);
+        }
+        for &response in responses {
+            self.send(state, response);
+        }
+        self.set_history(state, history);
+    }
+
+    /// Returns a state with the replicas in other local states.
+    pub fn with_replicas(&self, state: &CompactState, replicas: &[LocalId]) -> CompactState {
+        let mut state = state.clone();
+        for (replica, &local) in replicas.iter().enumerate() {
+            self.set_local(&mut state, replica, local);
+        }
+        state
     }
 
     fn input(&self, state: &CompactState, made: MoveId) -> Input {
@@ -317,7 +327,7 @@ impl Tables {
         state.gossip_in_flight += u32::from(self[packet].is_gossip);
     }
 
-    fn remove(&self, state: &mut CompactState, packet: PacketId) {
+    pub fn remove(&self, state: &mut CompactState, packet: PacketId) {
         let position = state.packets.iter().position(|other| *other == packet);
         state.packets.remove(position.expect("the packet is in flight"));
         state.replace_part(self[packet].fingerprint, 0);
@@ -326,9 +336,14 @@ impl Tables {
 
     // ---- properties ----
 
-    fn is_safe(&mut self, state: &CompactState) -> bool {
-        let parts = state.locals.iter().map(|&local| self[local].observed);
-        let observed = (parts.fold(0, u64::wrapping_add), state.history);
+    /// Returns a fingerprint of all that the safety properties get to see of a state.
+    pub fn observed(&self, state: &CompactState) -> u64 {
+        let actors = state.locals.iter().map(|&local| self[local].observed);
+        fingerprint(&(actors.fold(0, u64::wrapping_add), state.history))
+    }
+
+    pub fn is_safe(&mut self, state: &CompactState) -> bool {
+        let observed = self.observed(state);
         if let Some(&verdict) = self.safe.get(&observed) {
             return verdict;
         }
@@ -338,9 +353,24 @@ impl Tables {
         verdict
     }
 
+    /// Returns whether a client has a request that is not complete, although no fault has hit a client.
+    pub fn has_waiting_client(&self, state: &CompactState) -> bool {
+        if self.history(state).has_client_fault {
+            return false;
+        }
+
+        state.locals.iter().any(|&local| match &*self[local].state {
+            ActorState::Client(ClientState { front_end, .. }) => {
+                !front_end.in_flight.is_empty() || !front_end.outbox.is_empty()
+            }
+            ActorState::Replica(_) => false,
+        })
+    }
+
     /// Checks that no client waits without need in a quiet state.
     pub fn is_available(&self, state: &CompactState) -> bool {
-        properties::is_available(&self.model, &self.unpack(state))
+        !self.has_waiting_client(state)
+            || properties::is_available(&self.model, &self.unpack(state))
     }
 
     /// Checks the liveness properties in a quiet state.

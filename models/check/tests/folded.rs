@@ -1,0 +1,163 @@
+//! The folded form alone. In a normal search, the compact form runs first, and would hide its wrong passes.
+
+use chinwag_models::{
+    Transcript,
+    clusters::{CLUSTERS, Cluster},
+    folded::{Doubt, count_covered_states},
+    model::{ClusterModel, Form},
+    own_properties::Property,
+    search::{Obstacle, Outcome, search},
+    seeded_bugs::{
+        Variant,
+        causal::{BUGS, Effect},
+    },
+    witnesses::APPLIED_UPDATE,
+};
+use chinwag_proto::{
+    Destination, Effects, Message, Sender, Timer,
+    node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
+};
+use std::sync::Arc;
+
+const THREE_REPLICAS: Cluster = Cluster {
+    name: "test",
+    witness: APPLIED_UPDATE,
+    replicas: 3,
+    clients: &["write:1@rm0"],
+    gossip_in_flight: 1,
+    retries: 0,
+    features: &[],
+};
+
+/// Returns a model that is searched only in the folded form, with the limit of the program `check`.
+pub fn folded(cluster: Cluster, variant: Variant) -> ClusterModel {
+    ClusterModel {
+        form: Form::Folded,
+        steps_max: 10_000_000,
+        ..ClusterModel::new(cluster, variant)
+    }
+}
+
+fn doubt(model: &ClusterModel) -> Option<Doubt> {
+    match search(model).outcome {
+        Outcome::Holds => None,
+        Outcome::Unfinished(Obstacle::Doubt(doubt)) => Some(doubt),
+        _ => panic!("the folded form either passes or has a doubt"),
+    }
+}
+
+#[test]
+fn correct_protocol_passes() {
+    for cluster in CLUSTERS {
+        assert_eq!(doubt(&folded(*cluster, Variant::CORRECT)), None, "{}", cluster.name);
+    }
+}
+
+#[test]
+fn each_compact_state_lies_inside_a_cloud() {
+    for cluster in CLUSTERS {
+        let [all, covered] = count_covered_states(&folded(*cluster, Variant::CORRECT));
+
+        assert!(all > 0 && covered == all, "{}: {covered} of {all}", cluster.name);
+    }
+}
+
+#[test]
+fn no_harmful_bug_passes() {
+    for (bug, effect) in BUGS {
+        let Effect::FailsIn(name) = effect else { continue };
+
+        let doubt = doubt(&folded(Cluster::find(name).unwrap(), Variant::with_bug(bug)));
+
+        assert!(doubt.is_some(), "{bug}");
+    }
+}
+
+#[test]
+fn property_of_a_reader_is_not_passed() {
+    let mut model = folded(THREE_REPLICAS, Variant::CORRECT);
+    model.own_properties.push(Property::always("false", |_, _| false));
+
+    assert!(matches!(doubt(&model), Some(Doubt::Unsupported(_))));
+}
+
+/// From each state, some order of gossip converges, but the order of a continuation does not.
+#[test]
+fn timer_that_clears_another_acknowledgement_is_not_passed() {
+    let model = edited(Edit::ClearsOtherAcknowledgements);
+
+    let compact = search(&ClusterModel { form: Form::Compact, ..model.clone() });
+
+    assert!(matches!(compact.outcome, Outcome::Violated(_)));
+    assert_eq!(doubt(&model), Some(Doubt::Suspicion));
+}
+
+#[test]
+fn bug_that_needs_overtaken_gossip_is_not_passed() {
+    let model = edited(Edit::PanicsAtOvertakenGossip);
+
+    let compact = search(&ClusterModel { form: Form::Compact, ..model.clone() });
+
+    assert!(matches!(compact.outcome, Outcome::Holds), "one message in flight is never overtaken");
+    assert_eq!(doubt(&model), Some(Doubt::Suspicion));
+}
+
+#[test]
+fn steps_outside_the_arguments_are_not_passed() {
+    for edit in [Edit::StopsItsTimer, Edit::RepliesAtEachTimer] {
+        assert!(matches!(doubt(&edited(edit)), Some(Doubt::Unsupported(_))), "{edit:?}");
+    }
+}
+
+fn edited(edit: Edit) -> ClusterModel {
+    let cluster = Cluster { clients: &["write:1@rm0 write:2@rm0"], ..THREE_REPLICAS };
+    let mut model = folded(cluster, Variant::CORRECT);
+    for actor in &mut model.system.actors {
+        actor.steps = Arc::new(edit);
+    }
+    model
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Edit {
+    ClearsOtherAcknowledgements,
+    PanicsAtOvertakenGossip,
+    StopsItsTimer,
+    RepliesAtEachTimer,
+}
+
+impl Steps<Transcript> for Edit {
+    fn replica(
+        &self,
+        node: &ReplicaNode,
+        state: &mut ReplicaState<Transcript>,
+        input: Input<Transcript>,
+    ) -> Effects<Transcript> {
+        let mut fx = Handlers.replica(node, state, input.clone());
+
+        match (self, input) {
+            (Self::ClearsOtherAcknowledgements, Input::Timer(Timer::Gossip { .. })) => {
+                state.causal.pending_acks.fill(false);
+            }
+            (
+                Self::PanicsAtOvertakenGossip,
+                Input::Message(Sender::Replica(from), Message::Gossip(gossip)),
+            ) => {
+                assert!(
+                    gossip.ts.covers(&state.causal.timestamp_table[from.index()]),
+                    "on purpose"
+                );
+            }
+            (Self::StopsItsTimer, Input::Timer(_)) => fx.start_timers.clear(),
+            (Self::RepliesAtEachTimer, Input::Timer(_)) => {
+                for (id, _) in state.durable.executed() {
+                    let ts = state.durable.value_ts().clone();
+                    let reply = Message::UpdateReply { id, ts, decided: None };
+                    fx.sends.push((Destination::FrontEnd(id.client), reply));
+                }
+            }
+            _ => {}
+        }
+        fx
+    }
+}

@@ -1,0 +1,144 @@
+//! Runs the replicas' handlers for the folded form, and stops it at each step that its arguments do not allow
+//! for. The tables of the compact form perform and remember the steps.
+
+use super::{
+    Doubt,
+    cloud::{Part, Results},
+};
+use crate::{
+    compact::{HistoryId, Input, LocalId, MoveId, PacketId, Reducer},
+    model::{Action, ClusterModel},
+};
+use chinwag_proto::{Timer, actor::ActorState};
+use smallvec::SmallVec;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A step in a cloud is only a look-up. So many of them cost as much as one step of the compact form.
+const LOOKUPS_PER_STEP: usize = 10;
+
+/// A step of a replica, divided into what stays among the replicas and what the clients notice.
+pub(super) struct ReplicaStep {
+    /// The new state of the replica, and then its messages for other replicas.
+    pub results: Results,
+    pub to_clients: Vec<PacketId>,
+    pub history: HistoryId,
+}
+
+pub(super) struct Handlers {
+    pub reducer: Reducer,
+    pub replicas: usize,
+    /// The history for steps of gossip, which neither read nor change it.
+    first_history: HistoryId,
+    lookups_left: usize,
+}
+
+impl Handlers {
+    pub fn new(model: &ClusterModel, reducer: Reducer, first_history: HistoryId) -> Self {
+        let lookups_left = model.steps_max.saturating_mul(LOOKUPS_PER_STEP);
+        Self { reducer, replicas: model.cluster.replicas.into(), first_history, lookups_left }
+    }
+
+    /// Makes a move in a state of its replica.
+    pub fn step(&mut self, input: Input) -> Result<ReplicaStep, Doubt> {
+        self.count_lookups(1)?;
+        let tables = &mut self.reducer.tables;
+        let replica = tables[input.made].actor;
+
+        let Some(step) = tables.step(input) else {
+            let results = Results::from_elem(Part::State { replica, local: input.local }, 1);
+            return Ok(ReplicaStep { results, to_clients: Vec::new(), history: input.history });
+        };
+
+        let mut results = Results::from_elem(Part::State { replica, local: step.local }, 1);
+        let mut to_clients = Vec::new();
+        for packet in step.sent {
+            let receiver = tables[packet].envelope.dst;
+            if !tables.model.is_replica(receiver) {
+                to_clients.push(packet);
+            } else if tables[packet].deliveries.len() == 1 {
+                results.push(Part::Message { receiver: receiver.into(), packet });
+            } else {
+                return Err(Doubt::Unsupported("a replica sends a message to any replica"));
+            }
+        }
+        Ok(ReplicaStep { results, to_clients, history: step.history })
+    }
+
+    /// Fires a timer of a replica, or delivers a message from one of its peers.
+    pub fn gossip_step(&mut self, local: LocalId, made: MoveId) -> Result<ReplicaStep, Doubt> {
+        let step = self.step(Input { local, history: self.first_history, made })?;
+        if step.history != self.first_history {
+            return Err(self.doubt_about(step.history).unwrap_or(Doubt::Suspicion));
+        }
+
+        // The argument for liveness needs gossip to serve the clients only a finite number of times.
+        let Part::State { local: next, .. } = step.results[0] else { unreachable!() };
+        let answered = usize::from(!step.to_clients.is_empty());
+        if self.waiting_queries(next) + answered > self.waiting_queries(local) {
+            return Err(Doubt::Unsupported(
+                "gossip does more for a client than to answer its query",
+            ));
+        }
+        Ok(step)
+    }
+
+    /// Returns the reason why the folded form cannot go on after a step with this history, if there is one.
+    pub fn doubt_about(&self, history: HistoryId) -> Option<Doubt> {
+        let history = &self.reducer.tables[history];
+        if history.panic.is_some() || history.unanswered.is_some() {
+            Some(Doubt::Suspicion)
+        } else if history.may_bounce {
+            Some(Doubt::Unsupported("a message may bounce back and forth"))
+        } else {
+            None
+        }
+    }
+
+    /// Returns the timer of a replica for each peer, in the order of the peers. The rounds in `liveness.rs`
+    /// need exactly these. We fire them even if the cluster has one-way links, which only adds runs.
+    pub fn gossip_timers(
+        &self,
+        replica: usize,
+        local: LocalId,
+    ) -> Result<SmallVec<[MoveId; 8]>, Doubt> {
+        let tables = &self.reducer.tables;
+        let mut timers = SmallVec::<[MoveId; 8]>::from_slice(&tables[local].moves);
+        timers.retain(|id| matches!(tables[*id].action, Action::Timeout(..)));
+
+        let peer_of = |id: &MoveId| match tables[*id].action {
+            Action::Timeout(_, Timer::Gossip { to }) => Some(to.index()),
+            _ => None,
+        };
+        let peers = (0..self.replicas).filter(|peer| *peer != replica);
+        if !timers.iter().map(peer_of).eq(peers.map(Some)) {
+            return Err(Doubt::Unsupported(
+                "a replica does not have exactly one timer for each peer",
+            ));
+        }
+        Ok(timers)
+    }
+
+    /// Returns the move that delivers a message between replicas.
+    pub fn delivery(&self, packet: PacketId) -> MoveId {
+        self.reducer.tables[packet].deliveries[0]
+    }
+
+    /// Sorts messages into the order in which a continuation delivers them.
+    pub fn sort_for_delivery(&self, packets: &mut [PacketId]) {
+        packets.sort_by_key(|&packet| &self.reducer.tables[packet].envelope);
+    }
+
+    /// Counts work towards the limit of the search, and shows the watching thread that it goes on.
+    pub fn count_lookups(&mut self, count: usize) -> Result<(), Doubt> {
+        self.reducer.tables.model.progress.calls.fetch_add(1, Relaxed);
+        self.lookups_left = self.lookups_left.checked_sub(count).ok_or(Doubt::TooLarge)?;
+        Ok(())
+    }
+
+    fn waiting_queries(&self, local: LocalId) -> usize {
+        match &*self.reducer.tables[local].state {
+            ActorState::Replica(replica) => replica.causal.waiting.len(),
+            ActorState::Client(_) => 0,
+        }
+    }
+}
