@@ -29,9 +29,9 @@ pub(crate) struct ReplicaView<'a> {
     waiting: Vec<RequestId>,
     /// The number of records that it has received from each origin.
     received: &'a Timestamp,
-    /// The received records that it has not applied.
-    blocked: Vec<RecordKey>,
-    /// The records that it has made itself and still keeps, each with the number that it writes.
+    /// The received records that it has not applied, each with the number that it writes.
+    blocked: Vec<(RecordKey, u8)>,
+    /// The records that it has made itself and still keeps, in the same form.
     own_records: Vec<(RecordKey, u8)>,
 }
 
@@ -46,13 +46,19 @@ impl<'a> ReplicaView<'a> {
             value: durable.value(),
             waiting: causal.waiting.keys().copied().collect(),
             received: durable.replica_ts(),
-            blocked: durable.pending().map(|record| record.key()).collect(),
+            blocked: durable.pending().map(|record| (record.key(), record.update.op)).collect(),
             own_records: own_records.map(|record| (record.key(), record.update.op)).collect(),
         }
     }
 
-    fn has_applied(&self, record: RecordKey) -> bool {
-        record.seq <= self.received.get(record.origin) && !self.blocked.contains(&record)
+    /// Returns whether an update has arrived here. A replica that has an update and all its causes needs no
+    /// peer to apply it, so it is no excuse that the update still waits in the log.
+    fn has_update(&self, update: u8) -> bool {
+        self.value.0.contains(&update) || self.blocked.iter().any(|&(_, other)| other == update)
+    }
+
+    fn has_record(&self, record: RecordKey) -> bool {
+        record.seq <= self.received.get(record.origin)
     }
 }
 
@@ -81,20 +87,24 @@ impl<'a> Waits<'a> {
         let is_open = |read: &&Read<'_>| read.client == client && read.answer.is_none();
         let Some(Read { known, .. }) = self.reads.iter().find(is_open) else { return false };
 
-        if known.iter().any(|update| !replica.value.0.contains(&update)) {
+        if known.iter().any(|update| !replica.has_update(update)) {
             return false;
         }
 
         // If two replicas have accepted the same update, the client may have seen either of its records. The
         // origin of a record keeps it for as long as another replica has not received it.
         let mut records = self.replicas.iter().flat_map(|origin| &origin.own_records);
-        if records.any(|&(record, update)| known.contains(update) && !replica.has_applied(record)) {
+        if records.any(|&(record, update)| known.contains(update) && !replica.has_record(record)) {
             return false;
         }
 
-        let claim = RecordKey { origin: ReplicaId(0), seq: 1 };
-        let has_forged = self.is_forged && client == ClientId(0);
-        !has_forged || replica.has_applied(claim)
+        if self.is_forged && client == ClientId(0) {
+            // We do not know which update the forged claim names, or what that depends on.
+            let claim = RecordKey { origin: ReplicaId(0), seq: 1 };
+            return replica.has_record(claim)
+                && replica.blocked.iter().all(|(key, _)| *key != claim);
+        }
+        true
     }
 }
 
@@ -108,28 +118,40 @@ pub(crate) fn has_delayed_request(state: &State) -> bool {
 }
 
 /// Checks that a replica responds to an update in the step that receives it, and to a query as soon as it has
-/// all that the client has seen.
+/// all that the client has seen. One reply must be enough for the client, which may reach no other replica.
 pub(crate) fn replicas_respond(waits: &Waits<'_>, history: &History) -> Result<(), Violation> {
-    if let Some(Unanswered { replica, id, update }) = history.unanswered {
-        if let Some(update) = update {
+    let although = |id: RequestId| format!("although it has all that {:?} has seen", id.client);
+
+    match history.unanswered {
+        Some(Unanswered::Update { replica, id, update }) => {
             return needless(format!(
                 "{replica:?} receives update {update}, but does not reply to {id:?}"
             ));
         }
-        if waits.could_answer(&waits.replicas[replica.index()], id.client) {
+        Some(Unanswered::Query { replica, id }) => {
+            if waits.could_answer(&waits.replicas[replica.index()], id.client) {
+                return needless(format!(
+                    "{replica:?} does not answer the query {id:?}, {}",
+                    although(id)
+                ));
+            }
+        }
+        Some(Unanswered::Reply { id }) => {
             return needless(format!(
-                "{replica:?} does not answer the query {id:?}, although it has applied all that {:?} \
-                 has seen",
+                "{:?} gets a reply to {id:?}, but goes on waiting",
                 id.client
             ));
         }
+        None => {}
     }
 
     for replica in &waits.replicas {
-        if let Some(id) = replica.waiting.iter().find(|id| waits.could_answer(replica, id.client)) {
+        if let Some(&id) = replica.waiting.iter().find(|id| waits.could_answer(replica, id.client))
+        {
             return needless(format!(
-                "{:?} holds back the query {id:?}, although it has applied all that {:?} has seen",
-                replica.id, id.client
+                "{:?} holds back the query {id:?}, {}",
+                replica.id,
+                although(id)
             ));
         }
     }
@@ -137,7 +159,7 @@ pub(crate) fn replicas_respond(waits: &Waits<'_>, history: &History) -> Result<(
 }
 
 /// Checks that a client which has lost no message is left waiting only for a query. This finds the waits that
-/// [`replicas_respond`] cannot see, for example a front end that also wants to hear from a second replica.
+/// [`replicas_respond`] cannot see, for example a front end that sends nothing until gossip has spread.
 /// No message may be in flight in this state.
 pub(crate) fn clients_go_on(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     if state.history.has_client_fault {
@@ -161,7 +183,7 @@ pub(crate) fn clients_go_on(model: &ClusterModel, state: &State) -> Result<(), V
             let waits = Waits::new(model, state);
             if waits.replicas.iter().all(|replica| waits.could_answer(replica, id)) {
                 return needless(format!(
-                    "{id:?} still waits for its query, although each replica has applied all that it has seen"
+                    "{id:?} still waits for its query, although each replica has all that it has seen"
                 ));
             }
         }
@@ -170,8 +192,6 @@ pub(crate) fn clients_go_on(model: &ClusterModel, state: &State) -> Result<(), V
 }
 
 fn needless(wait: String) -> Result<(), Violation> {
-    Err(Violation {
-        breaks: Some(AVAILABILITY),
-        reason: format!("{wait}.\nIf a partition begins now, the client waits without need"),
-    })
+    let reason = format!("{wait}.\nSo the client waits without need");
+    Err(Violation { breaks: Some(AVAILABILITY), reason })
 }

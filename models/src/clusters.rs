@@ -370,7 +370,7 @@ pub const CLUSTERS: &[Cluster] = &[
         name: "detour",
         witness: witnesses::RELAYED_UPDATE,
         replicas: 3,
-        clients: &["write:1@rm0 read@rm2", "write:2@rm1"],
+        clients: &["write:1@rm0 read@rm2", "write:2@rm1 read@rm2"],
         gossip_in_flight: 2,
         retries: 0,
         features: &[Feature::Fragments, Feature::OneWayLinks],
@@ -467,8 +467,8 @@ impl Cluster {
     }
 }
 
-/// Describes the cluster in several lines: its bounds, its features, and the script of each client. `{:#}` leaves
-/// out the bound on gossip, which the folded form does not have.
+/// Describes the cluster in several lines: its bounds, its features, and the script of each client. `{:#}`
+/// leaves out the bound on gossip, which the folded form does not have.
 impl fmt::Display for Cluster {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { replicas, gossip_in_flight, retries, features, .. } = self;

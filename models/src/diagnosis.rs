@@ -6,15 +6,16 @@
 
 use crate::{
     Transcript,
-    model::{Action, ClusterModel, State, replica_state},
+    fair_run::{Ending, Step},
+    history::request_id,
+    model::{Action, ClusterModel, State, in_flight, replica_state},
     properties::{Causality, Client, clients, replicas},
     script,
-    search::Step,
 };
 use chinwag_proto::{
     Message,
     actor::{ClientState, Line},
-    causal::{ReplicaId, RequestId, Serial, Timestamp},
+    causal::{ReplicaId, RequestId, Timestamp},
     node::ReplicaState,
     service::Request,
 };
@@ -55,20 +56,12 @@ pub fn knowledge(end: &State, at: ReplicaId) -> String {
 }
 
 /// Names the replica that has last asked for an acknowledgement in an endless run, and says what it knows.
-pub fn endless_gossip(actions: &[Action], end: &State) -> String {
-    for action in actions.iter().rev() {
-        if let Action::Deliver { src, dst, msg } = action
-            && let Message::Gossip(gossip) = &msg.0
-            && gossip.asks
-        {
-            let (from, to) = (ReplicaId(usize::from(*src) as u16), usize::from(*dst));
-            return format!(
-                "{from:?} is the last to ask rm{to} for an acknowledgement. {}",
-                knowledge(end, from)
-            );
-        }
-    }
-    "Nobody asks for this gossip".into()
+pub fn endless_gossip(ending: &Ending) -> String {
+    let Some(question) = &ending.last_question else { return "Nobody asks for this gossip".into() };
+
+    let (from, to) = (ReplicaId(usize::from(question.src) as u16), usize::from(question.dst));
+    let knowledge = knowledge(&ending.state, from);
+    format!("{from:?} is the last to ask rm{to} for an acknowledgement. {knowledge}")
 }
 
 /// Names the request for which a client still waits at the `end` of a run, and the replica that holds it.
@@ -79,7 +72,7 @@ pub fn stuck_client(model: &ClusterModel, client: &Client<'_>, end: &State) -> S
     let word = word_at(model, client, index);
     let Some(number) = number else { return format!("{:?} never gets past `{word}`", client.id) };
 
-    let id = request_id(client, number);
+    let id = request_id(client.id, number);
     let mut text = format!("{:?} waits forever for its request {id:?}, `{word}`", client.id);
     for (at, _) in replicas(end) {
         if let Some(query) = replica_state(end, at.index()).causal.waiting.get(&id) {
@@ -97,7 +90,7 @@ pub fn stuck_request(model: &ClusterModel, steps: &[Step], end: &State) -> Optio
     let OpenLine { index, number } = first_open_line(&client)?;
     let word = word_at(model, &client, index);
 
-    let id = request_id(&client, number?);
+    let id = request_id(client.id, number?);
     let fate = StuckRequest { model, steps, end, id }.fate();
     Some(format!("{:?} waits forever for its request {id:?}, `{word}`.\n{fate}", client.id))
 }
@@ -105,10 +98,6 @@ pub fn stuck_request(model: &ClusterModel, steps: &[Step], end: &State) -> Optio
 fn word_at(model: &ClusterModel, client: &Client<'_>, index: usize) -> &'static str {
     let mut words = model.cluster.clients[client.id.0 as usize].split_whitespace();
     words.nth(index).expect("each line of a script is one word")
-}
-
-fn request_id(client: &Client<'_>, number: u64) -> RequestId {
-    RequestId { client: client.id, serial: Serial { incarnation: 0, number } }
 }
 
 /// A line of a script that its client has not finished.
@@ -161,6 +150,9 @@ impl StuckRequest<'_> {
     /// Describes the last step that delivers or loses the request, or a response to it.
     fn fate(&self) -> String {
         let client = self.id.client;
+        if in_flight(self.end).any(|packet| self.is_about(&packet.msg.0)) {
+            return "Its messages never come to an end".into();
+        }
 
         for (index, step) in self.steps.iter().enumerate().rev() {
             let number = index + 1;
@@ -168,7 +160,8 @@ impl StuckRequest<'_> {
                 Action::Drop(Envelope { msg, .. }) if self.is_about(&msg.0) => {
                     let kind = msg.0.kind();
                     return format!(
-                        "The network loses the {kind} in step {number}, and {client:?} never retries it"
+                        "The network loses the {kind} in step {number}, and {client:?} does not retry it \
+                         after that"
                     );
                 }
                 Action::Deliver { src, dst, msg } if self.is_about(&msg.0) => {

@@ -50,9 +50,11 @@ pub(crate) fn describe_step(model: &ClusterModel, before: &State, after: &State)
 
 /// Returns a line of HTML for the top of the page if a state violates a property, because a long sequence
 /// diagram pushes the description of the step out of sight.
-pub(crate) fn banner(model: &ClusterModel, state: &State) -> &'static str {
-    if properties::findings(model, state).is_empty() {
-        return "";
-    }
-    "<div style='color: #ffb3a7'><b>This state violates a property. See below the diagram.</b></div>"
+pub(crate) fn banner(model: &ClusterModel, state: &State) -> String {
+    let Some(finding) = properties::findings(model, state).into_iter().next() else {
+        return String::new();
+    };
+
+    let name = finding.property.replace('&', "&amp;").replace('<', "&lt;");
+    format!("<div style='color: #ffb3a7'><b>Violated: {name}.</b></div>")
 }

@@ -7,19 +7,42 @@
 
 use crate::{
     history::History,
-    model::{Action, ClusterModel, State},
+    model::{Action, ClusterModel, Packet, State},
 };
+use chinwag_proto::Message;
 use stateright::Model;
 use std::sync::{Arc, Mutex};
 
 /// A run without faults, up to the point at which nothing changes any more.
 pub struct FairRun {
     /// The steps, in order.
-    pub actions: Vec<Action>,
+    pub steps: Vec<Step>,
+    /// How the run ends.
+    pub ending: Ending,
+}
+
+/// An action, and the state after it.
+#[derive(Clone)]
+pub(crate) struct Step {
+    pub action: Action,
+    pub state: State,
+}
+
+/// All that a built-in property gets to see of a continuation. The faster forms skip ahead to it.
+pub struct Ending {
     /// The state after the last step.
-    pub end: State,
+    pub state: State,
     /// Whether the actors would go on sending messages forever.
     pub is_endless: bool,
+    /// The last message that has asked for an acknowledgement, which explains endless gossip.
+    pub last_question: Option<Packet>,
+}
+
+/// A continuation while it is played.
+struct Player<'a> {
+    model: &'a ClusterModel,
+    start: &'a State,
+    steps: Vec<Step>,
     steps_max: usize,
 }
 
@@ -48,65 +71,91 @@ impl FairRun {
 
     fn new(model: &ClusterModel, start: &State) -> Self {
         let steps_max = model.cluster.run_length_max();
-        let mut run =
-            Self { actions: Vec::new(), end: start.clone(), is_endless: false, steps_max };
-        run.deliver_all(model);
+        let mut player = Player { model, start, steps: Vec::new(), steps_max };
+        let is_endless = player.play();
+
+        let last_question = player.steps.iter().rev().find_map(|step| match &step.action {
+            Action::Deliver { src, dst, msg } if matches!(&msg.0, Message::Gossip(one) if one.asks) => {
+                Some(Packet { src: *src, dst: *dst, msg: msg.clone() })
+            }
+            _ => None,
+        });
+        let ending = Ending { state: player.state().clone(), is_endless, last_question };
+        Self { steps: player.steps, ending }
+    }
+}
+
+impl Player<'_> {
+    /// Plays rounds until a state repeats, and returns whether the last round has still had an effect.
+    fn play(&mut self) -> bool {
+        self.deliver_all();
 
         let mut visited = Vec::new();
         loop {
-            visited.push(run.end.clone());
-            let steps_before = run.actions.len();
-            run.fire_all_timers(model);
+            visited.push(self.state().clone());
+            let steps_before = self.steps.len();
+            self.fire_all_timers();
 
-            if visited.contains(&run.end) || run.must_stop() {
-                run.is_endless = run.actions.len() > steps_before || !is_quiet(&run.end);
-                return run;
+            if visited.contains(self.state()) || self.must_stop() {
+                return self.steps.len() > steps_before || !is_quiet(self.state());
             }
         }
     }
 
-    fn fire_all_timers(&mut self, model: &ClusterModel) {
+    fn fire_all_timers(&mut self) {
         let mut actions = Vec::new();
-        model.system.actions(&self.end, &mut actions);
+        self.model.system.actions(self.state(), &mut actions);
 
         for action in actions {
-            if fires(model, &self.end.history, &action) && !self.must_stop() {
-                self.take(model, action);
-                self.deliver_all(model);
+            if fires(self.model, &self.state().history, &action) && !self.must_stop() {
+                self.take(action);
+                self.deliver_all();
             }
         }
     }
 
-    fn deliver_all(&mut self, model: &ClusterModel) {
+    /// Delivers messages until none is left, or until they are seen to bounce forever. The next timer must
+    /// then get its turn, because it may end that exchange.
+    fn deliver_all(&mut self) {
         let mut bounces = Vec::new();
-        while !is_quiet(&self.end) && !self.must_stop() {
-            // A message that bounces forever must not keep the timers from firing, because they may end it.
-            if self.end.history.may_bounce {
-                if bounces.contains(&self.end) {
+        let mut overdue = Vec::new();
+
+        while !is_quiet(self.state()) && !self.must_stop() {
+            // An exchange that bounces must not starve the other messages, so these go first.
+            if self.state().history.may_bounce && overdue.is_empty() {
+                if bounces.contains(self.state()) {
                     return;
                 }
-                bounces.push(self.end.clone());
+                bounces.push(self.state().clone());
+                self.model.system.actions(self.state(), &mut overdue);
+                overdue.retain(|action| matches!(action, Action::Deliver { .. }));
             }
 
-            let mut actions = Vec::new();
-            model.actions(&self.end, &mut actions);
-            let delivery = actions.into_iter().find(|action| {
+            let mut offered = Vec::new();
+            self.model.actions(self.state(), &mut offered);
+            offered.retain(|action| {
                 matches!(action, Action::Deliver { .. } | Action::SelectRandom { .. })
             });
-            self.take(model, delivery.expect("a message is in flight"));
+            match overdue.iter().position(|action| offered.contains(action)) {
+                Some(index) => self.take(overdue.remove(index)),
+                None => self.take(offered.swap_remove(0)),
+            }
         }
     }
 
     /// Performs an action, and adds it to the run unless it has no effect.
-    fn take(&mut self, model: &ClusterModel, action: Action) {
-        if let Some(next) = model.next_state(&self.end, action.clone()) {
-            self.actions.push(action);
-            self.end = next;
+    fn take(&mut self, action: Action) {
+        if let Some(state) = self.model.next_state(self.state(), action.clone()) {
+            self.steps.push(Step { action, state });
         }
     }
 
+    fn state(&self) -> &State {
+        self.steps.last().map_or(self.start, |step| &step.state)
+    }
+
     fn must_stop(&self) -> bool {
-        self.actions.len() >= self.steps_max || self.end.history.panic.is_some()
+        self.steps.len() >= self.steps_max || self.state().history.panic.is_some()
     }
 }
 

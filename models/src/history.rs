@@ -9,7 +9,7 @@ use crate::{
 use chinwag_proto::{
     Message, Timer,
     actor::{ActorState, Role},
-    causal::{ReplicaId, RequestId},
+    causal::{ClientId, ReplicaId, RequestId, Serial, Update},
 };
 use stateright::actor::Id;
 
@@ -23,8 +23,10 @@ pub struct History {
     /// Whether a client has timed out, or has reason to: the network has lost one of its messages, or a crash
     /// has lost its waiting query.
     pub has_client_fault: bool,
-    /// The request that a replica has received in the last step, and has neither answered nor held back. This
-    /// never happens in the correct protocol.
+    /// The waiting queries that a crash has lost, in a cluster without retries. Each may be retried once.
+    pub lost_queries: Vec<RequestId>,
+    /// The request that the last step should have completed or held back, but has not. This never happens in
+    /// the correct protocol.
     pub unanswered: Option<Unanswered>,
     /// Whether the last step has reacted to a message in a way that could repeat forever, for example by
     /// sending a refused request again. This never happens in the correct protocol.
@@ -33,15 +35,16 @@ pub struct History {
     pub panic: Option<String>,
 }
 
-/// A request that a replica has refused or ignored.
+/// A request that a step has left open.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Unanswered {
-    /// The replica that has received the request.
-    pub replica: ReplicaId,
-    /// The identifier of the request.
-    pub id: RequestId,
-    /// The number that the request writes, or `None` for a query.
-    pub update: Option<u8>,
+#[expect(missing_docs, reason = "the variants describe their fields")]
+pub enum Unanswered {
+    /// A replica has refused or ignored the request `id`, which writes the number `update`.
+    Update { replica: ReplicaId, id: RequestId, update: u8 },
+    /// A replica has refused or ignored the query `id`.
+    Query { replica: ReplicaId, id: RequestId },
+    /// A front end has got a reply to the update `id`, and still waits for it.
+    Reply { id: RequestId },
 }
 
 impl History {
@@ -50,6 +53,7 @@ impl History {
             retries_left: cluster.retries,
             may_crash: true,
             has_client_fault: false,
+            lost_queries: Vec::new(),
             unanswered: None,
             may_bounce: false,
             panic: None,
@@ -60,6 +64,11 @@ impl History {
     /// their messages can be lost, because otherwise a retry would hide a bug.
     pub(crate) fn clients_retry(&self, cluster: &Cluster) -> bool {
         cluster.retries > 0 || self.has_client_fault
+    }
+
+    /// Returns whether the bounds let a client time out on the request with this number.
+    pub(crate) fn may_retry(&self, client: ClientId, number: u64) -> bool {
+        self.retries_left > 0 || self.lost_queries.contains(&request_id(client, number))
     }
 
     /// Notes that the network loses a message.
@@ -79,14 +88,22 @@ pub(crate) fn note_step(model: &ClusterModel, before: &State, action: Action, af
     after.history.forget_last_step();
 
     match action {
-        Action::Timeout(_, Timer::Retry { .. }) => {
+        Action::Timeout(client, Timer::Retry { number }) => {
+            let retried = request_id(model.client_id(client), number);
+            after.history.lost_queries.retain(|lost| *lost != retried);
             after.history.retries_left = after.history.retries_left.saturating_sub(1);
             after.history.has_client_fault = true;
         }
         Action::Crash(id) => {
-            let loses_query = !replica_state(before, id.into()).causal.waiting.is_empty();
+            let waiting = &replica_state(before, id.into()).causal.waiting;
             after.history.may_crash = model.cluster.has(Feature::RepeatedCrashes);
-            after.history.has_client_fault |= loses_query;
+            after.history.has_client_fault |= !waiting.is_empty();
+            if model.cluster.retries == 0 {
+                let lost = &mut after.history.lost_queries;
+                lost.extend(waiting.keys());
+                lost.sort();
+                lost.dedup();
+            }
         }
         Action::Drop(lost) => after.history.note_loss(model, &lost),
         Action::Deliver { src, dst, msg } => {
@@ -110,21 +127,26 @@ struct Delivery<'a> {
 impl Delivery<'_> {
     fn unanswered(&self) -> Option<Unanswered> {
         let at = usize::from(self.packet.dst);
-        let ActorState::Replica(replica) = &*self.after.actor_states[at] else { return None };
+        let replica = ReplicaId(at as u16);
+        let responds = |id| self.has_sent(|sent| responds_to(&sent.msg.0) == Some(id));
 
-        let (id, update) = match &self.packet.msg.0 {
-            // The client has declared that it no longer waits for a finished request.
-            Message::Update(update) if !replica.durable.known(update.id).finished => {
-                (update.id, Some(update.op))
+        match (&*self.after.actor_states[at], &self.packet.msg.0) {
+            (ActorState::Replica(state), &Message::Update(Update { id, op, .. })) => {
+                // The client has declared that it no longer waits for a finished request.
+                let is_done = responds(id) || state.durable.known(id).finished;
+                (!is_done).then_some(Unanswered::Update { replica, id, update: op })
             }
-            Message::Query { id, .. } if !replica.causal.waiting.contains_key(id) => (*id, None),
-            _ => return None,
-        };
-
-        if self.has_sent(|sent| responds_to(&sent.msg.0) == Some(id)) {
-            return None;
+            (ActorState::Replica(state), &Message::Query { id, .. }) => {
+                let is_done = responds(id) || state.causal.waiting.contains_key(&id);
+                (!is_done).then_some(Unanswered::Query { replica, id })
+            }
+            (ActorState::Client(state), &Message::UpdateReply { id, .. }) => {
+                let is_own = id.client == self.model.client_id(self.packet.dst);
+                let is_open = is_own && state.front_end.in_flight.contains_key(&id.serial.number);
+                is_open.then_some(Unanswered::Reply { id })
+            }
+            _ => None,
         }
-        Some(Unanswered { replica: ReplicaId(at as u16), id, update })
     }
 
     /// Returns `false` if the step brings every exchange of messages closer to its end. That is so if a
@@ -159,6 +181,11 @@ impl Delivery<'_> {
         let delivered = usize::from(is_wanted(&self.packet));
         count(self.after) + delivered > count(self.before)
     }
+}
+
+/// Returns the identifier of a client's request. The clients of a model never restart.
+pub(crate) fn request_id(client: ClientId, number: u64) -> RequestId {
+    RequestId { client, serial: Serial { incarnation: 0, number } }
 }
 
 /// Returns the request that a message completes.

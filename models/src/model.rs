@@ -23,6 +23,7 @@ use crate::{
 use chinwag_proto::{
     Message, Timer,
     actor::{ActorState, GossipActor, Role, Sortable},
+    causal::ClientId,
     node::ReplicaState,
     service::panic_message,
 };
@@ -99,9 +100,13 @@ pub struct Progress {
     /// The total length of the random runs that have ended without a violation.
     pub random_steps: AtomicUsize,
     /// The reason why the search has turned from the compact form to the plain one, if it has.
-    pub plain_form_reason: OnceLock<String>,
+    pub plain_form_reason: OnceLock<&'static str>,
+    /// Whether [`Self::states`] counts states of the folded form, each of which stands for very many.
+    pub is_folded: AtomicBool,
     /// The reason why the folded form has given no verdict, if the search has tried it in vain.
     pub doubt: OnceLock<Doubt>,
+    /// Whether a reader has added a property, in whichever way.
+    pub(crate) has_added_properties: AtomicBool,
     /// Whether the search also tries the runs in which a response arrives late. See `is_urgent`.
     pub delays_responses: AtomicBool,
     /// The edits of the protocol that would mislead the search.
@@ -140,6 +145,11 @@ impl ClusterModel {
         usize::from(id) < self.cluster.replicas.into()
     }
 
+    /// Returns the client that an actor is.
+    pub(crate) fn client_id(&self, id: Id) -> ClientId {
+        ClientId(usize::from(id).saturating_sub(self.cluster.replicas.into()) as u64)
+    }
+
     /// Formats a message, and marks a fragment of gossip. The last fragment differs from the others only in
     /// that no more follows, so it looks like a whole message.
     fn format_message(&self, Sortable(message): &Sortable<Transcript>) -> String {
@@ -160,7 +170,9 @@ impl ClusterModel {
         action: &Action,
     ) -> bool {
         match action {
-            Action::Timeout(_, Timer::Retry { .. }) => history.retries_left > 0,
+            Action::Timeout(id, Timer::Retry { number }) => {
+                history.may_retry(self.client_id(*id), *number)
+            }
             Action::Timeout(from, Timer::Gossip { to })
                 if self.cluster.has(Feature::OneWayLinks) && to.index() < usize::from(*from) =>
             {
@@ -303,18 +315,19 @@ impl Model for ClusterModel {
     }
 }
 
-/// Returns the state of the replica with this index.
+/// Returns the state of the replica with this index. Panics if the model has no such replica.
+#[track_caller]
 pub fn replica_state(state: &State, index: usize) -> &ReplicaState<Transcript> {
-    match &*state.actor_states[index] {
-        ActorState::Replica(replica) => replica,
-        ActorState::Client(_) => unreachable!("the replicas come before the clients"),
+    match state.actor_states.get(index).map(|actor| &**actor) {
+        Some(ActorState::Replica(replica)) => replica,
+        Some(ActorState::Client(_)) | None => panic!("this model has no replica rm{index}"),
     }
 }
 
 /// Returns each copy of each message in the network.
 pub fn in_flight(state: &State) -> impl Iterator<Item = &Packet> {
     let Network::UnorderedNonDuplicating(messages) = &state.network else {
-        unreachable!("all models have this network")
+        unreachable!("`properties::validate` demands this network")
     };
     messages.iter().flat_map(|(envelope, &copies)| iter::repeat_n(envelope, copies))
 }

@@ -14,7 +14,7 @@ use crate::{
     Transcript,
     availability::{self, Waits},
     diagnosis,
-    fair_run::{FairRun, is_quiet},
+    fair_run::{Ending, FairRun, is_quiet},
     history::History,
     model::{ClusterModel, State},
     script,
@@ -25,8 +25,11 @@ use chinwag_proto::{
     node::DurableState,
     service::Request,
 };
-use stateright::{Expectation, Model};
-use std::collections::{BTreeMap, BTreeSet};
+use stateright::{Expectation, Model, actor::Network};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering::Relaxed,
+};
 
 /// The textbook's first guarantee: each client gets a consistent service.
 pub const CONSISTENCY: &str =
@@ -66,8 +69,8 @@ const CLIENTS_GO_ON: &str = "a client goes on without gossip";
 const EVENTUAL_RESPONSES: &str = "every request is eventually answered";
 const EVENTUAL_AGREEMENT: &str = "all replicas eventually apply all updates, and gossip ends";
 
-/// The name under which stateright checks all of a reader's `Property::eventually` together.
-const OWN_LIVENESS: &str = "your own properties eventually hold";
+/// The name under which stateright checks all properties of a reader on each continuation.
+const OWN_CONTINUATIONS: &str = "your own properties hold once the faults stop";
 
 /// The end of each error about a property in the wrong place.
 const OWN_PLACE: &str = "Move it into the list in models/src/own_properties.rs";
@@ -114,7 +117,7 @@ enum Condition {
     /// Judges each quiet state with [`availability::clients_go_on`].
     ClientsGoOn,
     /// A liveness property, which judges the end of each continuation.
-    Eventually(fn(&ClusterModel, &FairRun) -> Result<(), Violation>),
+    Eventually(fn(&ClusterModel, &Ending) -> Result<(), Violation>),
 }
 
 /// The properties of every model.
@@ -166,7 +169,7 @@ impl Property {
             Condition::ClientsGoOn if is_quiet(state) => availability::clients_go_on(model, state),
             Condition::EachDelay(_) | Condition::ClientsGoOn => Ok(()),
             Condition::Eventually(check) => match FairRun::of(model, state) {
-                Some(run) => check(model, &run),
+                Some(run) => check(model, &run.ending),
                 None => Ok(()),
             },
         }
@@ -185,17 +188,27 @@ pub(crate) fn is_available(model: &ClusterModel, state: &State) -> bool {
     quiet.all(|property| property.check(model, state).is_ok())
 }
 
+/// Returns whether a state itself violates a safety property, or an invariant of a reader.
+pub(crate) fn is_unsafe(model: &ClusterModel, state: &State) -> bool {
+    check_safety(model, state).is_err()
+        || added(model).iter().any(|own| fails_in(own, model, state))
+}
+
 /// Returns all properties that a state violates, beginning with the reader's own.
 pub(crate) fn findings(model: &ClusterModel, state: &State) -> Vec<Finding> {
     let mut findings = Vec::new();
     for property in added(model) {
-        let is_eventual = property.expectation == Expectation::Eventually;
-        if !added_property_holds(&property, model, state) {
-            let place = if is_eventual { "when nothing changes any more" } else { "in this state" };
-            let reason = format!("the condition of \"{}\" is false {place}", property.name);
-            let violation = Violation { breaks: None, reason };
-            findings.push(Finding { property: property.name, is_eventual, violation });
-        }
+        let (is_eventual, place) = if fails_in(&property, model, state) {
+            (false, "in this state")
+        } else if !holds_in_continuation(&property, model, state) {
+            (true, "at the end of the run")
+        } else {
+            continue;
+        };
+
+        let reason = format!("the condition of \"{}\" is false {place}", property.name);
+        let violation = Violation { breaks: None, reason };
+        findings.push(Finding { property: property.name, is_eventual, violation });
     }
 
     for property in &PROPERTIES {
@@ -238,10 +251,10 @@ pub(crate) fn for_stateright(model: &ClusterModel) -> Vec<stateright::Property<C
 
     // Stateright's own `eventually` knows no fairness, and overlooks a run that ends in a cycle.
     all.extend(model.own_properties.iter().filter(|own| !is_liveness(own)).cloned());
-    if model.own_properties.iter().any(is_liveness) {
-        all.push(stateright::Property::always(OWN_LIVENESS, |model: &ClusterModel, state| {
-            let mut liveness = model.own_properties.iter().filter(|own| is_liveness(own));
-            liveness.all(|own| added_property_holds(own, model, state))
+    if model.progress.has_added_properties.load(Relaxed) {
+        all.push(stateright::Property::always(OWN_CONTINUATIONS, |model, state| {
+            FairRun::of(model, state).is_none()
+                || added(model).iter().all(|own| holds_in_continuation(own, model, state))
         }));
     }
     all
@@ -250,7 +263,7 @@ pub(crate) fn for_stateright(model: &ClusterModel) -> Vec<stateright::Property<C
 /// Returns the properties that a reader has added, in `own_properties.rs` or directly to the model.
 pub fn added(model: &ClusterModel) -> Vec<stateright::Property<ClusterModel>> {
     let is_ours = |name| {
-        name == OWN_LIVENESS
+        name == OWN_CONTINUATIONS
             || name == model.cluster.witness.name
             || PROPERTIES.iter().any(|property| property.name == name)
     };
@@ -273,6 +286,13 @@ pub fn first_on_whole_state(model: &ClusterModel) -> Option<&'static str> {
 
 /// Refuses a model with a property that a search would not judge. The error names the property and a remedy.
 pub fn validate(model: &ClusterModel) -> Result<(), String> {
+    if !matches!(model.system.init_network, Network::UnorderedNonDuplicating(_)) {
+        return Err(
+            "the bounds and the properties need `Network::new_unordered_nonduplicating` in \
+                    models/src/model.rs. For duplicated gossip, search a cluster of your own"
+                .into(),
+        );
+    }
     if let Some(property) = model.system.properties.first() {
         let name = property.name;
         return Err(format!(
@@ -309,16 +329,26 @@ fn is_liveness(property: &stateright::Property<ClusterModel>) -> bool {
     property.expectation == Expectation::Eventually
 }
 
-fn added_property_holds(
+/// Returns whether a reader's invariant is false in this state itself.
+fn fails_in(
     property: &stateright::Property<ClusterModel>,
     model: &ClusterModel,
     state: &State,
 ) -> bool {
+    property.expectation == Expectation::Always && !(property.condition)(model, state)
+}
+
+/// Judges a reader's property on the continuation of a state, which can leave the bounds of the search.
+fn holds_in_continuation(
+    property: &stateright::Property<ClusterModel>,
+    model: &ClusterModel,
+    state: &State,
+) -> bool {
+    let Some(run) = FairRun::of(model, state) else { return true };
+
     match property.expectation {
-        Expectation::Always => (property.condition)(model, state),
-        Expectation::Eventually => {
-            FairRun::of(model, state).is_none_or(|run| (property.condition)(model, &run.end))
-        }
+        Expectation::Always => !run.steps.iter().any(|step| fails_in(property, model, &step.state)),
+        Expectation::Eventually => (property.condition)(model, &run.ending.state),
         Expectation::Sometimes => true,
     }
 }
@@ -377,21 +407,22 @@ fn misplaced_update(updates: &[u8], causes: &Causes) -> Option<String> {
 }
 
 /// Checks that every client finishes its script once the faults stop.
-fn requests_are_answered(model: &ClusterModel, run: &FairRun) -> Result<(), Violation> {
-    no_handler_panics(&run.end.history)?;
+fn requests_are_answered(model: &ClusterModel, ending: &Ending) -> Result<(), Violation> {
+    let end = &ending.state;
+    no_handler_panics(&end.history)?;
 
-    match clients(model, &run.end).find(|client| !client.is_done()) {
+    match clients(model, end).find(|client| !client.is_done()) {
         Some(client) => Err(Violation {
             breaks: Some(PROGRESS),
-            reason: diagnosis::stuck_client(model, &client, &run.end),
+            reason: diagnosis::stuck_client(model, &client, end),
         }),
         None => Ok(()),
     }
 }
 
 /// Checks that once the faults stop, every replica applies every update, gossip ends, and the logs empty.
-fn replicas_converge(model: &ClusterModel, run: &FairRun) -> Result<(), Violation> {
-    let FairRun { actions, end, is_endless, .. } = run;
+fn replicas_converge(model: &ClusterModel, ending: &Ending) -> Result<(), Violation> {
+    let end = &ending.state;
 
     // A continuation can exceed the bounds of the search, by using more retries or links.
     check_safety(model, end)?;
@@ -410,8 +441,8 @@ fn replicas_converge(model: &ClusterModel, run: &FairRun) -> Result<(), Violatio
         }
     }
 
-    if *is_endless && clients(model, end).all(|client| client.is_done()) {
-        let cause = diagnosis::endless_gossip(actions, end);
+    if ending.is_endless && clients(model, end).all(|client| client.is_done()) {
+        let cause = diagnosis::endless_gossip(ending);
         return Err(Violation {
             breaks: Some(QUIESCENCE),
             reason: format!("the replicas have all updates, but never stop gossiping.\n{cause}"),

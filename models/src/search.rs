@@ -9,7 +9,7 @@
 use crate::{
     compact::{self, CompactModel},
     diagnosis,
-    fair_run::FairRun,
+    fair_run::{FairRun, Step},
     folded::{Doubt, FoldedModel},
     model::{Action, ClusterModel, Form, State},
     properties::{self, Finding, PROGRESS},
@@ -27,6 +27,9 @@ const RANDOM_STEPS: usize = 3_000;
 
 /// How many steps the plain form may try, to shorten a counterexample of the compact one.
 const SHORTENING_STEPS_MAX: usize = 50_000;
+
+/// Why the faster forms cannot judge a model with a property of a reader.
+const WHOLE_STATE: &str = "a property may look at the whole state";
 
 /// The result of a search.
 pub struct Report {
@@ -82,12 +85,6 @@ pub struct Counterexample {
     searched: usize,
 }
 
-/// An action, and the state after it.
-pub(crate) struct Step {
-    pub action: Action,
-    pub state: State,
-}
-
 /// Searches all states of a model breadth first, stopping at the first violation. Panics unless the model
 /// passes [`properties::validate`].
 pub fn search(model: &ClusterModel) -> Report {
@@ -118,6 +115,7 @@ pub(crate) fn prepare(model: &ClusterModel) {
         panic!("{error}");
     }
     if properties::first_on_whole_state(model).is_some() {
+        model.progress.has_added_properties.store(true, Relaxed);
         model.progress.delays_responses.store(true, Relaxed);
     }
 }
@@ -170,9 +168,9 @@ fn search_plain(model: &ClusterModel) -> Report {
 
 /// Searches the [compact form](crate::compact) of a model. Fails with the reason if only the plain form can
 /// judge it.
-fn search_compact(model: &ClusterModel) -> Result<Report, String> {
-    if let Some(name) = properties::first_on_whole_state(model) {
-        return Err(format!("the property \"{name}\" may look at the whole state"));
+fn search_compact(model: &ClusterModel) -> Result<Report, &'static str> {
+    if properties::first_on_whole_state(model).is_some() {
+        return Err(WHOLE_STATE);
     }
 
     let compact = CompactModel::new(model);
@@ -210,7 +208,7 @@ fn search_compact(model: &ClusterModel) -> Result<Report, String> {
     } else if let Some(obstacle) = obstacle(model, &checker) {
         Outcome::Unfinished(obstacle)
     } else if compact.has_irregular_choice() {
-        return Err(compact::IRREGULAR_CHOICE.into());
+        return Err(compact::IRREGULAR_CHOICE);
     } else {
         Outcome::Holds
     };
@@ -220,11 +218,15 @@ fn search_compact(model: &ClusterModel) -> Result<Report, String> {
 /// Searches the [folded form](crate::folded) of a model. Succeeds only if all properties hold.
 fn search_folded(model: &ClusterModel) -> Result<Report, Doubt> {
     if properties::first_on_whole_state(model).is_some() {
-        return Err(Doubt::Unsupported("a property may look at the whole state"));
+        return Err(Doubt::Unsupported(WHOLE_STATE));
     }
 
     let folded = FoldedModel::new(model);
+    model.progress.is_folded.store(true, Relaxed);
     let checker = wait(model, limited(model, folded.clone(), model.steps_max).spawn_bfs());
+    model.progress.states.store(0, Relaxed);
+    model.progress.is_folded.store(false, Relaxed);
+
     if let Some(doubt) = folded.doubt() {
         return Err(doubt);
     }
@@ -402,10 +404,10 @@ impl Counterexample {
 
         // End at the first step that violates a safety property, and report that property instead. The steps
         // after it would only distract the reader.
-        for action in &continuation.actions {
-            let state = self.take(action.clone());
-            if properties::check_safety(&self.model, &state).is_err() {
-                self.findings = properties::findings(&self.model, &state);
+        for step in &continuation.steps {
+            self.steps.push(step.clone());
+            if properties::is_unsafe(&self.model, &step.state) {
+                self.findings = properties::findings(&self.model, &step.state);
                 self.findings.retain(|finding| !finding.is_eventual);
                 return;
             }
@@ -414,7 +416,7 @@ impl Counterexample {
         for Finding { violation, .. } in &mut self.findings {
             if violation.breaks == Some(PROGRESS)
                 && let Some(reason) =
-                    diagnosis::stuck_request(&self.model, &self.steps, &continuation.end)
+                    diagnosis::stuck_request(&self.model, &self.steps, &continuation.ending.state)
             {
                 violation.reason = reason;
             }
@@ -463,6 +465,9 @@ impl Counterexample {
 
 impl fmt::Display for Counterexample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.searched == 0 {
+            writeln!(f, "     The initial state is enough.")?;
+        }
         for (index, Step { action, state }) in self.steps.iter().enumerate() {
             if index == self.searched {
                 writeln!(

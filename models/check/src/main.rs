@@ -50,11 +50,12 @@ Requests, for --client. The first client is fe0, and the replicas are rm0, rm1 a
   tell:1           sends a message to the later client fe1, which passes on all that this one has seen
   listen           waits for such a message";
 
-/// Maximum number of steps in a compact search, which then takes about a gigabyte.
-const COMPACT_STEPS_MAX: usize = 10_000_000;
+/// Maximum number of steps in a cluster of your own, or with a property of your own. Such a search takes
+/// about a gigabyte.
+const OWN_STEPS_MAX: usize = 10_000_000;
 
-/// Maximum number of steps in a search with `--plain`, `--in-flight` or a reader's own property, which can
-/// take minutes and gigabytes.
+/// Maximum number of steps in a search with `--plain` or `--in-flight`, which can take minutes and
+/// gigabytes.
 const WIDER_STEPS_MAX: usize = 50_000_000;
 
 /// Verifies with stateright that clients get a consistent and available service, and that replicas converge.
@@ -96,8 +97,8 @@ struct ModelOptions {
     /// for a cluster of your own. The folded form needs no such bound
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
-    /// Give up after trying N steps in one model [default: 10000000 for a cluster of your own, 50000000
-    /// with --plain, with a property of your own, or for a model with --in-flight]
+    /// Give up after trying N steps in one model [default: 10000000 for a cluster or a property of your own,
+    /// 50000000 with --plain or for a model with --in-flight]
     #[arg(long, value_name = "N")]
     steps_max: Option<NonZeroUsize>,
     #[command(flatten)]
@@ -210,6 +211,11 @@ impl ModelOptions {
         };
 
         let models = clusters.into_iter().map(|cluster| {
+            // A reader can edit the built-in models too.
+            own_cluster::validate_scripts(&cluster).map_err(|error| {
+                format!("the model `{}` in models/src/clusters.rs: {error}", cluster.name)
+            })?;
+
             let mut model = ClusterModel::new(cluster, variant);
             if own_cluster.is_some() {
                 model.form = self.own_cluster.form();
@@ -219,12 +225,12 @@ impl ModelOptions {
             }
             if let Some(steps_max) = self.steps_max {
                 model.steps_max = steps_max.get();
-            } else if properties::first_on_whole_state(&model).is_some() {
-                model.steps_max = WIDER_STEPS_MAX;
             } else if model.form != Form::Plain {
-                model.steps_max = COMPACT_STEPS_MAX;
+                model.steps_max = OWN_STEPS_MAX;
             } else if own_cluster.is_some() || self.in_flight.is_some() {
                 model.steps_max = WIDER_STEPS_MAX;
+            } else if properties::first_on_whole_state(&model).is_some() {
+                model.steps_max = OWN_STEPS_MAX;
             }
             properties::validate(&model)?;
             Ok(model)

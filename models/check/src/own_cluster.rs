@@ -87,10 +87,7 @@ impl Options {
             features: features.collect::<Result<Vec<_>, _>>()?.leak(),
         };
 
-        let scripts = cluster.clients.iter().map(|words| parse_script(words, cluster.replicas));
-        let scripts = scripts.collect::<Result<Vec<_>, _>>()?;
-        validate_writes(&cluster, &scripts)?;
-        validate_messages(&scripts)?;
+        let scripts = validate_scripts(&cluster)?;
         validate_features(&cluster, &scripts)?;
         Ok(Some(cluster))
     }
@@ -140,9 +137,17 @@ pub fn omissions(cluster: &Cluster) -> Option<String> {
     }
 
     let instead = if cluster.has(OneWayLinks) { " instead of one-way-links" } else { "" };
+    let names = names.join(",");
+
+    // These parts multiply the work by up to 15.
+    if cluster.replicas > 3 || (cluster.replicas == 3 && cluster.retries > 0) {
+        return Some(format!(
+            "This leaves out parts of a server's gossip: {names}. With them, a cluster of this size can take \
+             minutes, or be too large."
+        ));
+    }
     Some(format!(
-        "This leaves out parts of a server's gossip. To add them: --with {}{instead}",
-        names.join(",")
+        "This leaves out parts of a server's gossip. To add them: --with {names}{instead}"
     ))
 }
 
@@ -171,6 +176,16 @@ fn find_feature(name: &str) -> Result<Feature, String> {
     refer_to_check_all(name)?;
     let names = Feature::ALL.map(|(_, name, _)| name).join(", ");
     refuse(&format!("--with: there is no feature `{name}`. Choose from {names}"), EXAMPLE)
+}
+
+/// Parses the scripts of a cluster, and refuses those that the properties would misjudge.
+pub fn validate_scripts(cluster: &Cluster) -> Result<Vec<Script>, String> {
+    let scripts = cluster.clients.iter().map(|words| parse_script(words, cluster.replicas));
+    let scripts = scripts.collect::<Result<Vec<_>, _>>()?;
+
+    validate_writes(cluster, &scripts)?;
+    validate_messages(&scripts)?;
+    Ok(scripts)
 }
 
 fn parse_script(words: &str, replicas: u16) -> Result<Script, String> {

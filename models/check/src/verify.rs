@@ -46,7 +46,9 @@ pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
         Outcome::Vacuous(name) if *name == cluster.witness.name => {
             writeln!(out, "\nThis model never reaches its situation, so it shows nothing.")?
         }
-        Outcome::Vacuous(name) => writeln!(out, "\nNo state of this model satisfies \"{name}\".")?,
+        Outcome::Vacuous(name) => {
+            writeln!(out, "\nNo state within the bounds of this model satisfies \"{name}\".")?
+        }
         Outcome::Unfinished(obstacle) => writeln!(out, "\n{}", explain(*obstacle, model))?,
     }
 
@@ -258,6 +260,13 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
     writeln!(out, "{}", describe(&model.cluster))?;
     if let Some(omissions) = own_cluster::omissions(&model.cluster) {
         writeln!(out, "{omissions}")?;
+    }
+    if let Some(name) = properties::first_on_whole_state(model) {
+        writeln!(
+            out,
+            "The property \"{name}\" may look at the whole state, which only the plain form has.\n\
+             That is far slower. With three replicas, name the replica of each request, as in `read@rm1`."
+        )?;
     }
     writeln!(out)?;
 

@@ -71,6 +71,7 @@ pub fn start_searches(models: &[ClusterModel]) -> Vec<Receiver<Report>> {
 /// or [`Obstacle::Hang`] the caller must end the process.
 pub fn wait_for(model: &ClusterModel, report: &Receiver<Report>) -> Report {
     let states = || model.progress.states.load(Relaxed);
+    let is_folded = || model.progress.is_folded.load(Relaxed);
     let mut line = ProgressLine::new(states());
     let mut idle_ticks = 0;
 
@@ -79,7 +80,10 @@ pub fn wait_for(model: &ClusterModel, report: &Receiver<Report>) -> Report {
         match report.recv_timeout(TICK) {
             Ok(report) => return report,
             Err(RecvTimeoutError::Disconnected) => break Obstacle::Panic,
-            Err(RecvTimeoutError::Timeout) => line.update(model.cluster.name, states()),
+            Err(RecvTimeoutError::Timeout) => {
+                let unit = if is_folded() { "folded states" } else { "states" };
+                line.update(model.cluster.name, states(), unit);
+            }
         }
 
         idle_ticks = if model.progress.calls.load(Relaxed) == calls { idle_ticks + 1 } else { 0 };
@@ -90,7 +94,7 @@ pub fn wait_for(model: &ClusterModel, report: &Receiver<Report>) -> Report {
             break Obstacle::Memory;
         }
     };
-    Report::new(states(), Outcome::Unfinished(obstacle))
+    Report { states: states(), is_folded: is_folded(), outcome: Outcome::Unfinished(obstacle) }
 }
 
 /// A line that shows the states and the rate of a search once a second, if standard error is a terminal.
@@ -108,7 +112,7 @@ impl ProgressLine {
         Self { began: now, updated: now, states, is_shown: false }
     }
 
-    fn update(&mut self, name: &str, states: usize) {
+    fn update(&mut self, name: &str, states: usize, unit: &str) {
         let interval = self.updated.elapsed();
         if interval < Duration::from_secs(1) || !io::stderr().is_terminal() {
             return;
@@ -116,7 +120,7 @@ impl ProgressLine {
 
         let rate = states.saturating_sub(self.states) as f64 / interval.as_secs_f64();
         let seconds = self.began.elapsed().as_secs();
-        replace_line(&format!("  {name}: {states} states after {seconds} s, {rate:.0} states/s"));
+        replace_line(&format!("  {name}: {states} {unit} after {seconds} s, {rate:.0} {unit}/s"));
 
         self.updated = Instant::now();
         self.states = states;

@@ -13,8 +13,8 @@ use chinwag_models::{
     witnesses::APPLIED_UPDATE,
 };
 use chinwag_proto::{
-    Destination, Effects, Message, Refusal, Sender,
-    causal::{FrontEnd, FrontEndState},
+    Destination, Effects, Message, Refusal, Sender, Timer,
+    causal::{Cancel, FrontEnd, FrontEndState},
     node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
 };
 use stateright::Expectation;
@@ -105,6 +105,21 @@ fn true_properties_of_a_reader_hold() {
     }
 }
 
+/// Gossip reaches rm0 only once the faults have stopped.
+#[test]
+fn invariant_of_a_reader_is_judged_in_continuations() {
+    let cluster =
+        Cluster { clients: &["write:1@rm1"], features: &[Feature::OneWayLinks], ..SESSION };
+
+    for mut model in each_form(cluster) {
+        model
+            .own_properties
+            .push(Property::always("rm0 is empty", |_, state| value(state, 0).is_empty()));
+
+        assert!(counterexample(&model).to_string().ends_with("is false in this state."));
+    }
+}
+
 #[test]
 fn situation_of_a_reader_must_occur() {
     for mut model in each_form(SESSION) {
@@ -156,13 +171,17 @@ fn incomplete_hash_gets_no_verdict() {
 fn each_edit_breaks_its_guarantee() {
     let pulls = Cluster { features: &[Feature::Pulls], ..SESSION };
     let retries = Cluster { retries: 1, ..SESSION };
+    let crashes = Cluster { features: &[Feature::Crashes], ..SESSION };
+    let at_home = Cluster { clients: &["write:1@rm0 read@rm0"], ..SESSION };
     let stranger = Cluster { clients: &["write:1@rm0 write:2@rm1", "read@rm1"], ..SESSION };
 
     for (cluster, edit, guarantee) in [
         (SESSION, Edit::RefusesUpdates, AVAILABILITY),
         (SESSION, Edit::RefusesQueries, AVAILABILITY),
         (SESSION, Edit::AwaitsSecondReply, AVAILABILITY),
-        (retries, Edit::AwaitsSecondReply, AVAILABILITY),
+        (retries, Edit::PausesUntilSecondReply, AVAILABILITY),
+        (at_home, Edit::AppliesOnceEverywhere, AVAILABILITY),
+        (crashes, Edit::RetriesQueryWithoutDependencies, CONSISTENCY),
         (SESSION, Edit::AsksAgainAfterEachAnswer, PROGRESS),
         (pulls, Edit::ReturnsPulls, QUIESCENCE),
         (stranger, Edit::AnswersWithBlockedUpdates, CONSISTENCY),
@@ -177,13 +196,21 @@ fn each_edit_breaks_its_guarantee() {
     }
 }
 
-/// The query goes back and forth until gossip arrives, which is wasteful but keeps the guarantees.
+/// A message goes back and forth until other gossip arrives, which is wasteful but keeps the guarantees.
 #[test]
 fn bouncing_that_a_timer_ends_is_no_violation() {
-    for model in each_form(Cluster { clients: &["write:1@rm1 read"], ..SESSION }) {
-        let outcome = search(&edited(model, Edit::RefusesWhileBehind)).outcome;
+    let any_replica = Cluster { clients: &["write:1@rm1 read"], ..SESSION };
+    let relays =
+        Cluster { replicas: 3, clients: &["write:1@rm0"], features: &[Feature::Relays], ..SESSION };
 
-        assert!(matches!(outcome, Outcome::Holds));
+    for (cluster, edit) in
+        [(any_replica, Edit::RefusesWhileBehind), (relays, Edit::AcknowledgesAtOnce)]
+    {
+        for model in each_form(cluster) {
+            let outcome = search(&edited(model, edit)).outcome;
+
+            assert!(matches!(outcome, Outcome::Holds), "{edit:?}");
+        }
     }
 }
 
@@ -201,6 +228,12 @@ enum Edit {
     RefusesWhileBehind,
     /// The origin confirms an update again when it discards the record, and the front end waits for that.
     AwaitsSecondReply,
+    /// The front end completes an update with the first reply, but sends nothing more until the second.
+    PausesUntilSecondReply,
+    /// A replica takes back the execution of an update that it has just accepted.
+    AppliesOnceEverywhere,
+    RetriesQueryWithoutDependencies,
+    AcknowledgesAtOnce,
     AsksAgainAfterEachAnswer,
     ReturnsPulls,
     AnswersWithBlockedUpdates,
@@ -236,9 +269,30 @@ impl Steps<Transcript> for Edit {
         }
 
         let log: Vec<_> = state.durable.log().collect();
-        let mut fx = Handlers.replica(node, state, input);
+        let before = state.durable.clone();
+        let mut fx = Handlers.replica(node, state, input.clone());
+        match (self, input) {
+            (Self::AppliesOnceEverywhere, Input::Message(_, Message::Update(_))) => {
+                state.durable = before;
+                let record = &fx.processed[0].record;
+                state.durable.causal.replica_ts = record.ts.clone();
+                state.durable.causal.log.insert(Arc::clone(record));
+                state.durable.causal.log.block_until(record, record.key());
+            }
+            (
+                Self::AcknowledgesAtOnce,
+                Input::Message(Sender::Replica(to), Message::Gossip(gossip)),
+            ) if gossip.asks => {
+                fx.sends.extend(
+                    Handlers.replica(node, state, Input::Timer(Timer::Gossip { to })).sends,
+                );
+            }
+            _ => {}
+        }
+
+        let replies_twice = matches!(self, Self::AwaitsSecondReply | Self::PausesUntilSecondReply);
         for record in log.iter().filter(|record| record.origin == node.id) {
-            if *self == Self::AwaitsSecondReply && state.durable.record(record.key()).is_none() {
+            if replies_twice && state.durable.record(record.key()).is_none() {
                 let (id, ts) = (record.update.id, record.ts.clone());
                 let second = Message::UpdateReply { id, ts, decided: Some(record.update.op) };
                 fx.sends.push((Destination::FrontEnd(id.client), second));
@@ -269,6 +323,30 @@ impl Steps<Transcript> for Edit {
             ) => {
                 let refusal = Message::Refused { id, reason: Refusal::ReadOnly };
                 Handlers.client(front_end, state, Input::Message(from, refusal))
+            }
+            (
+                Self::PausesUntilSecondReply,
+                input @ Input::Message(_, Message::UpdateReply { decided: None, .. }),
+            ) => {
+                let outbox = std::mem::take(&mut state.outbox);
+                let fx = Handlers.client(front_end, state, input);
+                state.outbox = outbox;
+                fx
+            }
+            (Self::PausesUntilSecondReply, Input::Message(_, Message::UpdateReply { .. })) => {
+                // Any request to cancel makes the front end send what it can.
+                Handlers.client(
+                    front_end,
+                    state,
+                    Input::Cancel(Cancel::Queued { index: usize::MAX }),
+                )
+            }
+            (Self::RetriesQueryWithoutDependencies, input @ Input::Timer(_)) => {
+                state
+                    .in_flight
+                    .values_mut()
+                    .for_each(|open| open.prev = front_end.membership.zero());
+                Handlers.client(front_end, state, input)
             }
             (_, input) => Handlers.client(front_end, state, input),
         }

@@ -113,11 +113,7 @@ fn stuck_query_is_named_with_the_missing_update() {
 fn each_way_to_get_stuck_is_explained() {
     for (model, bug, reason) in [
         ("session", "drops queries", "again.\n     At that time, rm1 lacks update 1"),
-        (
-            "session",
-            "blocks every query",
-            "rm1 holds back the query fe0#1, although it has applied all",
-        ),
+        ("session", "blocks every query", "rm1 holds back the query fe0#1, although it has all"),
         ("session", "replies once all", "rm0 receives update 1, but does not reply to fe0#0"),
         ("session", "never acknowledges gossip", "is the last to ask rm"),
         ("session", "reports no replies", "the front end does not pass it on"),
@@ -146,6 +142,7 @@ fn needless_wait_breaks_availability() {
         ("reply", "answers once all replicas"),
         ("observer", "answers once no update is blocked"),
         ("two-timestamps", "merges the replica timestamp on apply"),
+        ("detour", "merges the value timestamp into a reply"),
         ("retry", "drops duplicates silently"),
     ] {
         let text = check(&["--model", model, "--seeded-bug", bug], 1);

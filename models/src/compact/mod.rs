@@ -9,7 +9,7 @@
 //! 2. A request for any replica is one packet, which chooses its replica when it arrives.
 //! 3. A message other than gossip is lost only at the end of a run. Until then it is merely late.
 //!
-//! `docs/learn/stateright.md#why-the-compact-search-loses-nothing` gives the reasons. They hold only for the
+//! `docs/learn/stateright.md#the-compact-form` gives the reasons. They hold only for the
 //! built-in properties, so a property of a reader needs the plain form.
 
 mod tables;

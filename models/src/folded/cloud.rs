@@ -1,9 +1,9 @@
 //! The *cloud*, which stands for very many states of the replicas at once. `gossip.rs` fills it, and
 //! `liveness.rs` shrinks it.
 //!
-//! Its *parts* are states of single replicas, and messages between replicas. Two parts are *linked* if they can
-//! exist at the same time. A cloud *covers* a state of the cluster if it has each replica's state and each
-//! message that was ever sent, and if all pairs of these are linked.
+//! Its *parts* are states of single replicas, and messages between replicas. Two parts are *linked* if they
+//! can exist at the same time. A cloud *covers* a state of the cluster if it has each replica's state and
+//! each message that was ever sent, and if all pairs of these are linked.
 //!
 //! Three parts can be linked in pairs and yet never occur together. So a cloud can cover states that no run
 //! reaches. The opposite would be a wrong pass, and each operation here says why it cannot happen.
@@ -15,6 +15,10 @@ use crate::{
 };
 use ahash::AHashMap;
 use smallvec::SmallVec;
+
+/// Maximum number of combinations that [`Cloud::combinations`] returns, and that it tries for one replica.
+const COMBINATIONS_MAX: usize = 200_000;
+const TRIALS_MAX: usize = 100_000_000;
 
 /// A state of a replica, or a message for a replica from another one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -166,11 +170,15 @@ impl Cloud {
         new
     }
 
-    /// Returns each combination of states that the cloud covers, or `None` if there are more than `limit`.
-    pub fn combinations(&self, replicas: usize, limit: usize) -> Option<Vec<Combination>> {
+    /// Returns each combination of states that the cloud covers, or `None` if there are too many.
+    pub fn combinations(&self, replicas: usize) -> Option<Vec<Combination>> {
         let mut partial = vec![SmallVec::<[(usize, LocalId); 4]>::new()];
         for replica in 0..replicas {
             let states = self.states_of(replica);
+            if partial.len() * states.len() > TRIALS_MAX {
+                return None;
+            }
+
             let mut longer = Vec::new();
             for chosen in &partial {
                 for &(index, local) in &states {
@@ -178,7 +186,7 @@ impl Cloud {
                         longer.push(chosen.iter().copied().chain([(index, local)]).collect());
                     }
                 }
-                if longer.len() > limit {
+                if longer.len() > COMBINATIONS_MAX {
                     return None;
                 }
             }

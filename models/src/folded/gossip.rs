@@ -1,5 +1,5 @@
-//! The gossip between two steps of the clients: adds to a cloud all that the replicas can do among themselves.
-//! `mod.rs` makes the steps that a client takes part in.
+//! The gossip between two steps of the clients: adds to a cloud all that the replicas can do among
+//! themselves. `mod.rs` makes the steps that a client takes part in.
 //!
 //! Each timer fires in each state, and each message arrives in each state with which it is linked. The real
 //! handlers make these steps. No message ever leaves the cloud, so this covers any number of them in flight,

@@ -9,8 +9,9 @@
 //! 2. Otherwise the run stays in the cloud. The cloud is finite, so the rounds end in a cycle. In the correct
 //!    protocol, this is a single state in which nothing happens any more.
 //!
-//! So it is enough to judge the states on such cycles. Each of them is the result of a round from another one,
-//! so it survives if we play any number of rounds on the whole cloud. We do that, and judge all survivors.
+//! So it is enough to judge the states on such cycles. Each of them is the result of a round from another
+//! one, so it survives if we play any number of rounds on the whole cloud. We do that, and judge all
+//! survivors.
 //!
 //! It would not be enough to show that *some* order of gossip converges from each state. A timer that clears
 //! the acknowledgement for another peer passes that test, and yet makes the rounds endless.

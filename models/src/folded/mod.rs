@@ -3,7 +3,8 @@
 //! can be lost, overtaken or duplicated.
 //!
 //! Almost all states of a cluster differ only in the progress of gossip. So here stateright searches only the
-//! steps that a client takes part in, and the crashes. All gossip between two of them is folded into a *cloud*.
+//! steps that a client takes part in, and the crashes. All gossip between two of them is folded into a
+//! *cloud*.
 //!
 //! | File | Subject |
 //! |---|---|
@@ -35,9 +36,6 @@ use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard},
 };
-
-/// Maximum number of combinations of replica states that are judged in one cloud.
-const COMBINATIONS_MAX: usize = 200_000;
 
 /// The reason why the folded form gives no verdict. `Display` completes a sentence after "because".
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -320,7 +318,7 @@ impl Folder {
     }
 
     fn combinations(&self, cloud: &Cloud) -> Result<Vec<Combination>, Doubt> {
-        cloud.combinations(self.handlers.replicas, COMBINATIONS_MAX).ok_or(Doubt::TooLarge)
+        cloud.combinations(self.handlers.replicas).ok_or(Doubt::TooLarge)
     }
 
     // ---- properties ----

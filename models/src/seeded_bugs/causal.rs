@@ -41,6 +41,7 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("answers once no update is blocked", FailsIn("observer")),
     ("counts logged updates as applied", FailsIn("two-timestamps")),
     ("merges the replica timestamp on apply", FailsIn("two-timestamps")),
+    ("merges the value timestamp into a reply", FailsIn("detour")),
     ("raises only its own entry in an answer", FailsIn("third-party")),
     ("ignores timestamps of answers", FailsIn("reply")),
     ("ignores missing dependencies", FailsIn("reply")),

@@ -571,6 +571,7 @@ pub const BUGS: &[Bug] = bugs! {
     "never advances the value timestamp", {} on Commit(CommitBug::KeepsValueTimestamp) => test;
     "drops identifiers of blocked updates", {} on Commit(CommitBug::ForgetsBlocked) => test;
     "blocks every query", {} on Replica(ReplicaBug::BlocksEveryQuery) => test;
+    "merges the value timestamp into a reply", {} on Replica(ReplicaBug::RepliesWithAllApplied) => test;
     "replies once it has applied the update", {} on Replica(ReplicaBug::RepliesOnceApplied) => test;
     "replies once all replicas have the update", {} on Replica(ReplicaBug::RepliesOnceEverywhere) => test;
     "answers once all replicas have its updates", {} on Replica(ReplicaBug::AwaitsAllReplicas) => test;

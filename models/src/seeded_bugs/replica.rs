@@ -23,6 +23,7 @@ pub enum ReplicaBug {
     RecordsFinished,
     DropsDuplicates,
     RepliesWithValueTimestamp,
+    RepliesWithAllApplied,
     RepliesOnceApplied,
     RepliesOnceEverywhere,
     RecordsAsReadReplica,
@@ -282,6 +283,11 @@ impl ReplicaBug {
 
         if self == Self::RepliesWithValueTimestamp && is_duplicate {
             step.reply_with(id, &step.replica().value_ts().clone());
+        }
+        if self == Self::RepliesWithAllApplied
+            && let Some(ts) = step.replica().causal.timestamp_of(id)
+        {
+            step.reply_with(id, &merged(&ts, step.replica().value_ts()));
         }
         self.tamper_with_new_record(step);
     }
