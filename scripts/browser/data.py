@@ -121,6 +121,16 @@ def keeps_the_work_of_others(page, other):
     page.wait("document.querySelectorAll('#entries tr').length === 1")
 
 
+def says_whether_more_keys_follow(page, other):
+    other.batch({"put": {"key": f"many/{number:03}", "value": "x"}} for number in range(101))
+    page.fill("#find [name=prefix]", "many/")
+    page.wait(says("#about", "100 keys on this page. More follow."))
+    page.click("#next")
+    page.wait(says("#about", "1 key on this page."))
+    assert page.evaluate("document.getElementById('next').disabled")
+    other.delete_prefix("many/")
+
+
 def guides_a_limited_token(page):
     def use(token):
         page.wait("document.getElementById('access').offsetHeight")
@@ -150,6 +160,7 @@ def main():
         edits_and_follows(page, other, pictures)
         asks_before_it_destroys(page, url)
         keeps_the_work_of_others(page, other)
+        says_whether_more_keys_follow(page, other)
         assert page.problems == [], page.problems
         page.open(f"{servers.gateway()}/")
         guides_a_limited_token(page)

@@ -5,7 +5,7 @@
 
 use chinwag_node::wire::{self, NotificationKind};
 use chinwag_proto::causal::RequestId;
-use chinwag_service::store::{Changes, Item, Store, StoreAnswer};
+use chinwag_service::store::{Changes, Item, Store, StoreAnswer, StoreValue};
 use serde::{Deserialize, Serialize};
 
 /// The response to an update. `position` is an ordered update's number in the total order. `outcome` is the
@@ -27,6 +27,17 @@ pub struct Answered<Answer> {
     /// unless the service is the store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub context: Option<String>,
+    /// `None` unless the answer is a page of the store's keys. Otherwise as in [`Entries`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub next: Option<Option<String>>,
+}
+
+/// The response of `GET /v1/kv`: a page of keys with their values.
+#[derive(Serialize, Deserialize)]
+pub struct Entries {
+    pub entries: Vec<(String, Vec<StoreValue>)>,
+    /// The key after which the next page starts, or `None` if this is the last page.
+    pub next: Option<String>,
 }
 
 /// The response of `/v1/session`, and the data of the events `isolated` and `connected`.

@@ -2,7 +2,7 @@
 //! refuses input that the description does not list.
 
 use crate::http::{
-    bodies::{Answered, Empty, Notification, PrefixEvent, Recorded, Replicas},
+    bodies::{Answered, Empty, Entries, Notification, PrefixEvent, Recorded, Replicas},
     problem::Problem,
     strict::DESCRIPTION,
     versions,
@@ -65,10 +65,11 @@ pub fn openapi(service: &ServiceVTable) -> String {
 
 fn add_store_schemas(schemas: &mut Map<String, Value>) {
     schemas.extend(body_schemas::<PrefixEvent>());
+    schemas.extend(body_schemas::<Entries>());
 
-    // Each path that reads keys responds with one variant of the answer.
+    // Each path that reads one key responds with one variant of the answer.
     let answer = schemas.get("service.StoreAnswer").cloned().unwrap_or_default();
-    for name in ["Elements", "Entries", "Values"] {
+    for name in ["Elements", "Values"] {
         let mut variants = answer["oneOf"].as_array().into_iter().flatten();
         let variant = variants.find(|variant| variant["title"] == name.to_lowercase());
         schemas.extend(variant.map(|variant| (name.into(), variant.clone())));

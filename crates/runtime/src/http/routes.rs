@@ -146,11 +146,20 @@ async fn query(
     let (head, body) = request.into_parts();
     let query = json::parse_data(version.table(), &read_body(body, api.body_bytes_max()).await?)
         .map_err(Problem::invalid)?;
+    let query = version.query(query)?;
 
-    run_query(&api, &rights, &head.headers, version.query(query)?, |answer, seen| {
+    if let Some(page) = store::downcast_store(&query)
+        && let Some(sent) = page.with_lookahead()
+    {
+        let sent = ErasedQuery::new::<Store>(sent);
+        let respond = |answer, seen| store::respond_with_keys(page, answer, seen);
+        return run_query(&api, &rights, &head.headers, sent, respond).await;
+    }
+
+    run_query(&api, &rights, &head.headers, query, |answer, seen| {
         let answer = version.answer(answer)?;
         let context = api.service().is::<Store>().then(|| seen.context().to_string());
-        let body = json::write_data(version.table(), &Answered { answer, context });
+        let body = json::write_data(version.table(), &Answered { answer, context, next: None });
         Ok(seen.respond(json_body(body)?))
     })
     .await

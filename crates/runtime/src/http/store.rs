@@ -3,6 +3,7 @@
 
 use crate::http::{
     access::Rights,
+    bodies::{Answered, Entries},
     preconditions::{self, Preconditions},
     problem::{Problem, no_store},
     routes::{Result, json_body, read_body, run_query, run_update},
@@ -264,8 +265,25 @@ pub async fn entries(
 ) -> Result {
     let ListParams { prefix, after, limit } = valid(parameters)?;
     let query = StoreQuery::Entries(Page { prefix, after, limit });
-    let query = erase_store(api.service(), query)?;
-    run_query(&api, &rights, &headers, query, respond_with_page).await
+    let sent = query.with_lookahead().expect("the query is for a page of keys");
+
+    run_query(&api, &rights, &headers, erase_store(api.service(), sent)?, |answer, seen| {
+        let mut answer = answer.into_typed::<Store>();
+        let next = query.end_page(&mut answer);
+        let StoreAnswer::Entries(entries) = answer else {
+            unreachable!("the store answers with entries")
+        };
+        Ok(seen.respond(json_body(json::write(&Entries { entries, next }))?))
+    })
+    .await
+}
+
+/// Responds to a `POST /v1/query` for a page of keys. `answer` belongs to [`StoreQuery::with_lookahead`].
+pub fn respond_with_keys(query: &StoreQuery, answer: ErasedAnswer, seen: SessionTokens) -> Result {
+    let mut answer = answer.into_typed::<Store>();
+    let next = query.end_page(&mut answer);
+    let body = Answered { answer, context: Some(seen.context().to_string()), next: Some(next) };
+    Ok(seen.respond(json_body(json::write(&body))?))
 }
 
 /// Selects a page of the elements of a key.
@@ -287,9 +305,9 @@ pub async fn elements(
     let ElementsParams { after, limit } = valid(parameters)?;
     let query =
         erase_store(api.service(), StoreQuery::Elements(ElementPage { key, after, limit }))?;
-    run_query(&api, &rights, &headers, query, respond_with_page).await
+    run_query(&api, &rights, &headers, query, respond_with_elements).await
 }
 
-fn respond_with_page(answer: ErasedAnswer, seen: SessionTokens) -> Result {
+fn respond_with_elements(answer: ErasedAnswer, seen: SessionTokens) -> Result {
     Ok(seen.respond(json_body(json::write_data(answer.service(), &answer))?))
 }

@@ -386,6 +386,9 @@ pub enum StoreQuery {
     },
     /// An atomic read of several keys, with their versions. The answer leaves out keys without a value. A
     /// query can have at most [`BATCH_LEN_MAX`] keys.
+    ///
+    /// [`StoreValue::TooLarge`] replaces only collections and concurrent values. If the other values exceed
+    /// one answer, the query fails.
     Read(#[serde(deserialize_with = "deserialize_limited_keys")] Vec<String>),
     /// The keys of a page, with their values, versions and times to live.
     Scan(Page),
@@ -422,7 +425,8 @@ impl StoreQuery {
         ))
     }
 
-    /// Returns the query that continues after `answer`, or `None` if the answer is complete.
+    /// Returns the query that continues after `answer`, or `None` if the answer is complete or has reached
+    /// the limit of this query.
     pub fn next_page(&self, answer: &StoreAnswer) -> Option<Self> {
         let (count, last, bytes) = match answer {
             StoreAnswer::Value(_) | StoreAnswer::Values(_) | StoreAnswer::Changes(_) => {
@@ -463,6 +467,56 @@ impl StoreQuery {
             Self::Keys(page) => next(page).map(Self::Keys),
             Self::Entries(page) => next(page).map(Self::Entries),
         }
+    }
+
+    /// Returns the query to send in place of this one, so that [`StoreQuery::end_page`] can tell whether more
+    /// keys follow the limit. It asks for one more key. Returns `None` unless this query is for a page of
+    /// keys.
+    pub fn with_lookahead(&self) -> Option<Self> {
+        let longer = |page: &Page| Page {
+            limit: page.limit.map(|limit| limit.saturating_add(1)),
+            ..page.clone()
+        };
+
+        match self {
+            Self::Keys(page) => Some(Self::Keys(longer(page))),
+            Self::Entries(page) => Some(Self::Entries(longer(page))),
+            Self::Scan(page) => Some(Self::Scan(longer(page))),
+            Self::Changes(_) => Some(self.clone()),
+            Self::Get(_)
+            | Self::Lookup(_)
+            | Self::Elements(_)
+            | Self::Element { .. }
+            | Self::Read(_) => None,
+        }
+    }
+
+    /// Cuts the answer to [`StoreQuery::with_lookahead`] down to the limit of this query. Returns the
+    /// [`Page::after`] of the next page, or `None` if no key follows.
+    ///
+    /// The next page is empty if the very last key has filled this one to [`PAGE_BYTES`].
+    pub fn end_page(&self, answer: &mut StoreAnswer) -> Option<String> {
+        let limit = self.page().and_then(|page| page.limit).map_or(usize::MAX, |max| max as usize);
+        match answer {
+            StoreAnswer::Keys(all) if all.len() > limit => {
+                all.truncate(limit);
+                all.last().cloned()
+            }
+            StoreAnswer::Entries(all) if all.len() > limit => {
+                all.truncate(limit);
+                all.last().map(|(key, _)| key.clone())
+            }
+            StoreAnswer::Items(all) if all.len() > limit => {
+                all.truncate(limit);
+                all.last().map(|item| item.key.clone())
+            }
+            _ => self.with_lookahead()?.next_page(answer)?.page()?.after.clone(),
+        }
+    }
+
+    fn page(&self) -> Option<&Page> {
+        let (Self::Keys(page) | Self::Entries(page) | Self::Scan(page)) = self else { return None };
+        Some(page)
     }
 
     fn next_elements(&self, elements: &Elements) -> Option<Self> {
@@ -530,6 +584,15 @@ pub struct Item {
 impl Item {
     pub(super) fn bytes(&self) -> usize {
         self.key.len() + self.values.iter().map(StoreValue::bytes).sum::<usize>()
+    }
+
+    /// Returns whether the key has only one text, bytes or counter. A placeholder for such a value would be a
+    /// dead end, because the key has no elements to read in pages.
+    pub(super) fn is_plain(&self) -> bool {
+        matches!(
+            self.values[..],
+            [StoreValue::Text(_) | StoreValue::Bytes(_) | StoreValue::Counter(_)]
+        )
     }
 
     /// Returns the item with a [`StoreValue::TooLarge`] placeholder instead of its values.

@@ -13,7 +13,7 @@ const PREVIEW_LENGTH = 300;
 const seen = new Set(); // the session tokens of the page
 const rows = new Map(); // by key: the table row, its item, the context of its read, and the time of its change
 let after = null; // the last key of the page before this one
-let last = null; // the last key of this page
+let next = null; // the last key of this page, if more keys follow
 let looks = 0; // counts the requests for the table, so that a late response does not replace a newer one
 let isNewPage = true; // the rows of a new page are not changes
 let isRefused = false; // the token may not read this page, so polling pauses
@@ -114,14 +114,16 @@ async function look() {
   const prefix = filter.value;
   const start = prefix ? ` that begin with “${prefix}”` : '';
   try {
-    const { answer: { items }, context } = await ask('query', { scan: { prefix, after, limit: ROWS } });
+    const page = await ask('query', { scan: { prefix, after, limit: ROWS } });
+    const { items } = page.answer;
     if (own !== looks) return;
-    showRows(items, context);
+    showRows(items, page.context);
     isNewPage = false;
-    last = items.at(-1)?.key ?? after;
+    next = page.next;
     $('first').disabled = after === null;
-    $('next').disabled = items.length === 0;
-    say('about', items.length ? `${count(items.length, 'key')} on this page.` : `No keys${start} here.`);
+    $('next').disabled = next === null;
+    const shown = `${count(items.length, 'key')} on this page.${next === null ? '' : ' More follow.'}`;
+    say('about', items.length ? shown : `No keys${start} here.`);
     $('about').classList.remove('failed');
     const { replicas } = await ask('replicas');
     $('replicas').replaceChildren(...replicas.map(({ replica, answers, has_session: has }) =>
@@ -260,6 +262,6 @@ $('no').addEventListener('click', () => $('confirm').close());
 form.key.addEventListener('input', enableForm);
 filter.addEventListener('input', () => select(null));
 $('first').addEventListener('click', () => select(null));
-$('next').addEventListener('click', () => select(last));
+$('next').addEventListener('click', () => select(next));
 filter.value = sessionStorage.getItem('prefix') ?? '';
 lookAgain();

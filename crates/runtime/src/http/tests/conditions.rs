@@ -82,7 +82,7 @@ fn change_with_a_failed_condition_has_no_effect() {
     }
 
     let all = cluster.ask(0, "GET kv", &[], "").body;
-    assert_eq!(all, json!({ "entries": [["k", [{ "text": "new" }]]] }));
+    assert_eq!(all, json!({ "entries": [["k", [{ "text": "new" }]]], "next": null }));
     let both = format!("{old}, {tag}");
     assert_eq!(cluster.ask(0, "DELETE kv/k", &[("If-Match", &both)], "").status, 200);
     assert_eq!(cluster.ask(0, "GET kv/k", &[], "").status, 404);

@@ -69,7 +69,7 @@ fn update_needs_rights_for_every_key() {
     let expiry = json!({ "expire": { "now_ms": 1, "expired": [] } });
     assert_eq!([status(&nested), status(&expiry)], [422, 422]);
     let all = cluster.ask(0, "GET kv", &[("Authorization", OPERATOR)], "").body;
-    assert_eq!(all, json!({ "entries": [] }));
+    assert_eq!(all, json!({ "entries": [], "next": null }));
     let changes = [put("own/1"), put("write/1"), json!({ "delete_prefix": "write/2" })];
     assert_eq!(status(&batch(&[readable], &changes)), 200);
 }

@@ -2,7 +2,7 @@
 
 use super::common::{Cluster, open_to_all};
 use crate::{client::blocking::Client, http::description};
-use chinwag_node::{client::Route, protocol::ServiceVTable};
+use chinwag_node::{client::Route, protocol::ServiceVTable, wire::NotificationKind};
 use chinwag_proto::causal::ReplicaId;
 use chinwag_service::store::{Store, StoreOp};
 use serde_json::{Value, json};
@@ -27,14 +27,74 @@ fn keys_have_paths() {
         assert_eq!(ask(0, &format!("PUT kv/{key}"), "open").0, 200);
     }
     assert_eq!(ask(1, "GET kv/a/door", ""), (200, json!({ "values": text("open") })));
-    let page = |key: &str| json!({ "entries": [[key, text("open")]] });
-    assert_eq!(ask(0, "GET kv?prefix=a/&limit=1", "").1, page("a/door"));
-    assert_eq!(ask(0, "GET kv?prefix=a/&after=a/door", "").1, page("a/ü/?"));
+    let page = |key: &str, next| json!({ "entries": [[key, text("open")]], "next": next });
+    assert_eq!(ask(0, "GET kv?prefix=a/&limit=1", "").1, page("a/door", Some("a/door")));
+    assert_eq!(ask(0, "GET kv?prefix=a/&after=a/door", "").1, page("a/ü/?", None));
     assert_eq!(ask(0, "GET kv?limit=many", "").0, 400);
 
     assert_eq!(ask(0, "DELETE kv/a/door", "").0, 200);
     let (status, body) = ask(1, "GET kv/a/door", "");
     assert_eq!((status, &body["code"]), (404, &json!("no_value")));
+}
+
+#[test]
+fn every_page_of_keys_says_whether_more_follow() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    for key in ["a", "b", "c"] {
+        cluster.ask(0, &format!("PUT kv/{key}"), &[], &"v".repeat(20_000));
+    }
+    let next = |what: &str, body: &str| cluster.ask(0, what, &[], body).body.get("next").cloned();
+    let query = |query: Value| next("POST query", &query.to_string());
+
+    for name in ["entries", "scan"] {
+        assert_eq!(query(json!({ name: {} })), Some(json!("b")), "{name}");
+        assert_eq!(query(json!({ name: { "limit": 2 } })), Some(json!("b")), "{name}");
+    }
+    for name in ["keys", "entries", "scan"] {
+        assert_eq!(query(json!({ name: { "limit": 1 } })), Some(json!("a")), "{name}");
+        assert_eq!(
+            query(json!({ name: { "after": "b", "limit": 1 } })),
+            Some(Value::Null),
+            "{name}"
+        );
+    }
+    assert_eq!(query(json!({ "changes": "" })), Some(json!("b")));
+    assert_eq!(query(json!({ "get": "a" })), None);
+    assert_eq!(
+        [next("GET kv", ""), next("GET kv?after=b", "")],
+        [json!("b"), Value::Null].map(Some)
+    );
+}
+
+/// The scenario of the clients compares its own lists with the description, so it notices a new kind of
+/// notification or a new field of a page only if the description has it.
+#[test]
+fn description_has_all_notifications_and_fields_of_pages() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let ask = |what, body| cluster.ask(0, what, &[], body).body;
+    let schemas = &ask("GET openapi.json", "")["components"]["schemas"];
+    let resolve = |schema: &Value| match schema["$ref"].as_str() {
+        Some(path) => schemas[path.rsplit('/').next().unwrap()].clone(),
+        None => schema.clone(),
+    };
+    let names =
+        |object: &Value| object.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
+
+    let elements = resolve(&schemas["Elements"]["properties"]["elements"]);
+    for (page, schema) in [
+        (&ask("GET kv", ""), &schemas["Entries"]),
+        (&ask("POST query", r#"{"scan":{}}"#), &schemas["Answered"]),
+        (&ask("GET elements/a", "")["elements"], &elements),
+    ] {
+        assert_eq!(names(page), names(&schema["properties"]));
+    }
+
+    // The binary encoding numbers the kinds, so this finds a new one without a list.
+    let decode = |number: u8| postcard::from_bytes::<NotificationKind>(&[number]).ok();
+    let described = resolve(&schemas["Notification"]["properties"]["kind"]).to_string();
+    for kind in (0..).map_while(decode) {
+        assert!(described.contains(&json!(kind).to_string()), "{kind:?} in {described}");
+    }
 }
 
 #[test]

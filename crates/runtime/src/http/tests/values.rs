@@ -65,7 +65,7 @@ fn deletion_by_prefix_needs_a_prefix() {
 
     assert_eq!(statuses, [422, 422, 400, 200]);
     let rest = cluster.ask(0, "GET kv", &[], "").body;
-    assert_eq!(rest, json!({ "entries": [["ab", [{ "text": "" }]]] }));
+    assert_eq!(rest, json!({ "entries": [["ab", [{ "text": "" }]]], "next": null }));
 }
 
 #[test]
