@@ -831,3 +831,19 @@ fn shortened_answer_keeps_the_latest_of_concurrent_values() {
     let Some(StoreAnswer::Items(items)) = answer else { panic!("{answer:?}") };
     assert_eq!(items[0].values, [StoreValue::TooLarge(50_000), "latest".into()]);
 }
+
+#[test]
+fn huge_collection_hides_no_text_of_the_same_read() {
+    let field = |number: usize| StoreOp::SetField {
+        key: "a".into(),
+        field: number.to_string(),
+        value: "x".repeat(1 << 20),
+        ttl_ms: None,
+    };
+    let store = after(&(0..33).map(field).chain([put("b", "text")]).collect::<Vec<_>>());
+
+    let answer = store.answer(&StoreQuery::Read(vec!["a".into(), "b".into()]));
+
+    let StoreAnswer::Items(items) = answer else { panic!("{answer:?}") };
+    assert_eq!(items[1].values, ["text".into()]);
+}

@@ -30,7 +30,7 @@ use chinwag_node::{
     client::{ClientError, Operation},
     protocol::{ErasedQuery, ErasedService, ServiceVTable},
     replica::{Subscription, Subscriptions},
-    wire::{Notification, NotificationKind, SeenUpdate, Since, SubscribeError},
+    wire::{MESSAGE_BYTES_MAX, Notification, NotificationKind, SeenUpdate, Since, SubscribeError},
 };
 use chinwag_proto::{Refusal, service::Service};
 use chinwag_service::{dynamic::json, store::StoreQuery};
@@ -287,7 +287,8 @@ fn subscribe_problem(error: SubscribeError) -> Problem {
 enum End {
     /// The client can continue at its cursor, here or at another server.
     Interrupted(String),
-    /// The service has panicked on the query or has another version, so the client must not try again.
+    /// The service has panicked on the query or has another version, or the answer is too large. The client
+    /// must not try again.
     Failed(Problem),
 }
 
@@ -315,6 +316,7 @@ impl From<ClientError> for End {
         if matches!(
             error,
             ClientError::Refused(Refusal::ServiceFailed | Refusal::OtherVersion { .. })
+                | ClientError::AnswerTooLarge { .. }
         ) {
             Self::Failed(error.into())
         } else {
@@ -388,6 +390,13 @@ impl Watcher {
         let next = self.version.notification(next).map_err(End::Failed)?;
         if matches!(next.kind, NotificationKind::Isolated | NotificationKind::Connected) {
             self.is_isolated = next.kind == NotificationKind::Isolated;
+        }
+
+        // A replica does not limit the answers for its own process. Beyond this size, the store leaves out
+        // even plain texts, and relies on the query to fail.
+        let bytes = next.answer.as_ref().and_then(|answer| answer.size().ok()).unwrap_or(0);
+        if bytes > MESSAGE_BYTES_MAX {
+            return Err(ClientError::AnswerTooLarge { bytes: bytes as u64 }.into());
         }
 
         let after = Since::Cursor(next.cursor.clone());

@@ -533,7 +533,8 @@ impl Service for Store {
             }
             StoreAnswer::Items(items) => {
                 let mut items = items.clone();
-                let mut large = items.iter_mut().filter(|item| item.bytes() >= PAGE_BYTES);
+                let mut large =
+                    items.iter_mut().filter(|item| !item.is_plain() && item.bytes() >= PAGE_BYTES);
 
                 // Only one large value is sure to fit, so the other large items get placeholders.
                 let first = large.next()?;
@@ -854,15 +855,23 @@ impl Store {
         }
     }
 
-    /// Reads several keys. Once the answer is full, [`StoreValue::TooLarge`] replaces the remaining values.
+    /// Reads several keys. Once the answer is full, [`StoreValue::TooLarge`] replaces the remaining values,
+    /// to limit the memory.
+    ///
+    /// Plain values are counted separately. They get a placeholder only if they alone exceed every answer, so
+    /// that the query fails.
     fn read(&self, keys: &[String]) -> Vec<Item> {
         let mut items = Vec::new();
-        let mut bytes = 0;
+        let (mut plain_bytes, mut other_bytes) = (0, 0);
         for key in BTreeSet::from_iter(keys) {
             let Some(key_row) = self.visible_row(key) else { continue };
             let item = self.item(key, &key_row);
-            let is_full = bytes > WHOLE_BYTES_MAX;
-            bytes += item.bytes() as i128;
+
+            let bytes = if item.is_plain() { &mut plain_bytes } else { &mut other_bytes };
+            let is_full = *bytes > WHOLE_BYTES_MAX;
+            if !matches!(item.values[..], [StoreValue::TooLarge(_)]) {
+                *bytes += item.bytes() as i128;
+            }
             items.push(if is_full { item.with_placeholder() } else { item });
         }
         items

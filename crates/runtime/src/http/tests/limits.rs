@@ -171,6 +171,22 @@ fn requests_without_a_quorum_leave_room_for_others() {
 }
 
 #[test]
+fn read_of_too_many_texts_fails_also_in_a_watch() {
+    let cluster = Cluster::start::<Store>(1, &super::common::open_to_all());
+    let keys: Vec<_> = (0..34).map(|number| number.to_string()).collect();
+    for key in &keys {
+        cluster.ask(0, &format!("PUT kv/{key}"), &[], &"v".repeat(1 << 20));
+    }
+
+    let read = cluster.ask(0, "POST query", &[], &json!({ "read": keys[..5] }).to_string());
+    let mut watch =
+        begin(&cluster.urls[0], &format!("GET watch?key={}", keys.join("&key=")), "", "");
+
+    assert_eq!(read.body["code"], "answer_too_large");
+    assert!(read_until(&mut watch, "data: ").contains("answer_too_large"));
+}
+
+#[test]
 fn large_values_end_neither_listings_nor_watches() {
     let cluster = Cluster::start::<Store>(1, &super::common::open_to_all());
     let watch =
@@ -187,7 +203,7 @@ fn large_values_end_neither_listings_nor_watches() {
         cluster.ask(0, "POST update", &[], &write.to_string());
     }
 
-    let page = json!({ "entries": [["set", [{ "too_large": "5000000" }]]] });
+    let page = json!({ "entries": [["set", [{ "too_large": "5000000" }]]], "next": "set" });
     let event = read_until(&mut watch(cursor.trim()), "data: ");
     assert!(event.contains(&page["entries"][0][1].to_string()), "{} bytes", event.len());
     assert_eq!(cluster.ask(0, "GET kv", &[], "").body, page);
