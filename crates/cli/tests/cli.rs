@@ -1,6 +1,6 @@
 //! Tests the program's commands, messages and exit codes, including the JSON output for scripts.
 
-use crate::common::processes::{Cluster, Process, TIMEOUT};
+use crate::common::processes::{Cluster, Process, TIMEOUT, wait_until};
 use chinwag_node::{config::Config, protocol::ServiceVTable, transport::Transport, wire::Packet};
 use chinwag_proto::{causal::ReplicaId, service::Service};
 use chinwag_runtime::{
@@ -260,6 +260,29 @@ fn fields(object: &Value) -> Vec<&str> {
 }
 
 #[test]
+fn query_and_watch_say_that_more_follow() {
+    let one = One::serving::<Store>();
+    for (key, element) in [("a", "x"), ("a", "y"), ("b", "x")] {
+        one.says(&["update", "insert", key, element]);
+    }
+
+    let (_, keys, after_keys) = one.says(&["query", "keys", "--limit", "1"]);
+    let (_, _, after_all) = one.says(&["query", "keys", "--limit", "2"]);
+    let (_, _, after_elements) = one.says(&["query", "elements", "a", "--limit", "1"]);
+    let page = objects(&one, &["query", "keys", "--limit", "1", "--json"]).remove(0);
+    let log = one.0.file("watch.log");
+    let mut watch = one.0.command(&["watch", "elements", "a", "--limit", "1"]);
+    let _watch = Process::spawn(watch.stderr(fs::File::create(&log).unwrap()));
+
+    assert_eq!((keys.trim(), &page["next"], after_all.trim()), ("a", &json!("a"), ""));
+    assert!(after_keys.contains(r#"--after "a""#), "{after_keys}");
+    assert!(after_elements.contains(r#"--after "set:x""#), "{after_elements}");
+    wait_until("the watch has said that more follow", || {
+        fs::read_to_string(&log).unwrap().contains("more elements follow")
+    });
+}
+
+#[test]
 fn every_command_prints_its_result_as_json() {
     let mut one = One::serving::<Store>();
     let put = ["update", "put", "k", "v", "--json"];
@@ -274,6 +297,8 @@ fn every_command_prints_its_result_as_json() {
         answer,
         &json!({ "answer": { "value": { "text": "v" } }, "context": "0.1", "token": token })
     );
+    let several = format!("{token}, {token}");
+    assert_eq!(one.says(&["query", "get", "k", "--token", &several]).0, 0);
     let (code, _, said) = one.says(&["query", "get", "k", "--token", "nonsense"]);
     assert!(code == 2 && said.contains("--token: not a session token"), "{said}");
 

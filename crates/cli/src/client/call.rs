@@ -36,7 +36,7 @@ use chinwag_runtime::{
     net::STOP_POLL,
 };
 use chinwag_service::{
-    dynamic::erased::{ErasedOp, ErasedQuery, ErasedService},
+    dynamic::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService},
     store::{ReadContext, Store, StoreAnswer, StoreQuery, StoreValue, Version},
 };
 use clap::Args;
@@ -71,7 +71,8 @@ pub struct CallArgs {
     /// reads never go back in time.
     #[arg(long)]
     session: Option<PathBuf>,
-    /// Continue from this session token, which an earlier command has printed with --json.
+    /// Continue from this session token, which an earlier command has printed with --json. Separate several
+    /// tokens by commas.
     #[arg(long)]
     token: Option<String>,
     /// Send the request to this replica only.
@@ -451,8 +452,19 @@ fn print_answer(
     let mut next = Some(query);
     let mut is_first = true;
     while let Some(query) = next {
-        let (answer, ts) =
-            client.query_with_ts(query.clone()).map_err(|error| to_cli_error(&error))?;
+        let page = service.table.is::<Store>().then(|| query.get::<Store>());
+        let lookahead = page.and_then(StoreQuery::with_lookahead).map(ErasedQuery::new::<Store>);
+        let is_page_of_keys = lookahead.is_some();
+        let sent = lookahead.unwrap_or_else(|| query.clone());
+        let (mut answer, ts) = client.query_with_ts(sent).map_err(|error| to_cli_error(&error))?;
+
+        let mut after = next_element(&answer);
+        if let Some(page) = page.filter(|_| is_page_of_keys) {
+            let mut keys = answer.into_typed::<Store>();
+            after = page.end_page(&mut keys);
+            answer = ErasedAnswer::new::<Store>(keys);
+        }
+
         if as_json {
             // A `Value` sorts the fields, but cannot hold an integer of 128 bits.
             let answer = serde_json::to_value(&answer)
@@ -464,7 +476,12 @@ fn print_answer(
             } else {
                 String::new()
             };
-            println!(r#"{{"answer":{answer}{context},"token":{}}}"#, json!(client.token()));
+            let next = if is_page_of_keys {
+                format!(r#","next":{}"#, json!(after))
+            } else {
+                String::new()
+            };
+            println!(r#"{{"answer":{answer}{context}{next},"token":{}}}"#, json!(client.token()));
         } else if !(service.is_empty)(&answer) {
             println!("{}", (service.render)(&answer));
         } else if is_first {
@@ -474,8 +491,19 @@ fn print_answer(
 
         next = (service.next_page)(&query, &answer);
         is_first = false;
+        if let Some(after) = after.filter(|_| next.is_none() && !as_json) {
+            eprintln!("{}: more follow the limit: continue with --after {after:?}", program_name());
+        }
     }
     Ok(())
+}
+
+/// Returns the cursor for the next page, if the answer is a page of the store's elements and more follow.
+fn next_element(answer: &ErasedAnswer) -> Option<String> {
+    match answer.service().is::<Store>().then(|| answer.get::<Store>()) {
+        Some(StoreAnswer::Elements(page)) => page.next.as_ref().map(ToString::to_string),
+        _ => None,
+    }
 }
 
 /// Prints each notification until the process is asked to stop.
@@ -524,26 +552,37 @@ fn print_changes(
                 serde_json::to_string(&notification)
             };
             println!("{}", line.map_err(|error| CliError::failed(format!("--json: {error}")))?);
-        } else if let Some(answer) = &notification.answer {
-            if notification.kind == NotificationKind::TooOld {
-                eprintln!(
-                    "{}: some changes were skipped; this is the current answer",
-                    program_name()
-                );
-            }
-            if !(is_prefix && (service.is_empty)(answer)) {
-                println!("{}", (service.render)(answer));
-            }
-        } else if notification.kind == NotificationKind::Isolated {
+            continue;
+        }
+
+        if let Some(remark) = remark_on(notification.kind) {
+            eprintln!("{}: {remark}", program_name());
+        }
+        let Some(answer) = &notification.answer else { continue };
+        if !(is_prefix && (service.is_empty)(answer)) {
+            println!("{}", (service.render)(answer));
+        }
+        if let Some(after) = next_element(answer) {
             eprintln!(
-                "{}: the replica has no contact with a quorum, so changes can arrive late",
+                "{}: a watch shows only one page, and more elements follow {after:?}. `query elements KEY` \
+                 prints all",
                 program_name()
             );
-        } else if notification.kind == NotificationKind::Connected {
-            eprintln!("{}: the replica has contact with a quorum again", program_name());
         }
     }
     Ok(())
+}
+
+/// Returns what a user must know about a notification apart from its answer.
+fn remark_on(kind: NotificationKind) -> Option<&'static str> {
+    match kind {
+        NotificationKind::Started | NotificationKind::Changed | NotificationKind::Progress => None,
+        NotificationKind::TooOld => Some("some changes were skipped; this is the current answer"),
+        NotificationKind::Isolated => {
+            Some("the replica has no contact with a quorum, so changes can arrive late")
+        }
+        NotificationKind::Connected => Some("the replica has contact with a quorum again"),
+    }
 }
 
 /// Returns whether the error of a subscription is permanent, so that retrying cannot help.
@@ -600,8 +639,10 @@ fn connect(
     if let Some(seen) = &seen {
         client.merge_token(seen).map_err(|error| CliError::usage(format!("--session: {error}")))?;
     }
-    if let Some(token) = &args.token {
-        let merged = token.parse().and_then(|token: SessionToken| client.merge_token(&token));
+    // The session of an HTTP client has several tokens after concurrent requests.
+    for token in args.token.iter().flat_map(|tokens| tokens.split(',')) {
+        let merged =
+            token.trim().parse().and_then(|token: SessionToken| client.merge_token(&token));
         merged.map_err(|error| CliError::usage(format!("--token: {error}")))?;
     }
 
