@@ -25,6 +25,8 @@ pub struct Assumptions {
     /// Whether two different states of an actor, or two messages, have had the same hash. Stateright takes
     /// them to be equal, and skips one of them.
     pub has_incomplete_hash: AtomicBool,
+    /// Whether a step has had different results when it was repeated.
+    pub is_nondeterministic: AtomicBool,
     /// Whether a client has got something other than the response to its only open request. The order in
     /// which its messages arrive can then matter, so the search may not deliver them at once.
     pub has_unexpected_response: AtomicBool,

@@ -10,7 +10,7 @@ use crate::{
     clusters::Feature,
     history::{History, Unanswered},
     model::{ClusterModel, State},
-    properties::{AVAILABILITY, Causality, Read, Violation, clients},
+    properties::{AVAILABILITY, Causality, Read, Updates, Violation},
 };
 use chinwag_proto::{
     actor::ActorState,
@@ -82,10 +82,15 @@ impl<'a> Waits<'a> {
         Self { replicas, reads, is_forged: model.cluster.has(Feature::ForgedTimestamp) }
     }
 
+    /// Returns the updates for which a client's query may wait, unless it has none open.
+    fn known_by(&self, client: ClientId) -> Option<Updates> {
+        let open = self.reads.iter().find(|read| read.client == client && read.answer.is_none());
+        open.map(|read| read.known)
+    }
+
     /// Returns whether a client waits for an answer that this replica could give.
     fn could_answer(&self, replica: &ReplicaView<'_>, client: ClientId) -> bool {
-        let is_open = |read: &&Read<'_>| read.client == client && read.answer.is_none();
-        let Some(Read { known, .. }) = self.reads.iter().find(is_open) else { return false };
+        let Some(known) = self.known_by(client) else { return false };
 
         if known.iter().any(|update| !replica.has_update(update)) {
             return false;
@@ -118,7 +123,8 @@ pub(crate) fn has_delayed_request(state: &State) -> bool {
 }
 
 /// Checks that a replica responds to an update in the step that receives it, and to a query as soon as it has
-/// all that the client has seen. One reply must be enough for the client, which may reach no other replica.
+/// all that the client has seen. One response must be enough for the client, which may reach no other
+/// replica.
 pub(crate) fn replicas_respond(waits: &Waits<'_>, history: &History) -> Result<(), Violation> {
     let although = |id: RequestId| format!("although it has all that {:?} has seen", id.client);
 
@@ -142,6 +148,20 @@ pub(crate) fn replicas_respond(waits: &Waits<'_>, history: &History) -> Result<(
                 id.client
             ));
         }
+        Some(Unanswered::Answer { id, updates }) => {
+            let known = waits.known_by(id.client).unwrap_or_default();
+            if known.iter().all(|update| updates.contains(update)) {
+                return needless(format!(
+                    "{:?} gets a right answer to {id:?}, but goes on waiting",
+                    id.client
+                ));
+            }
+        }
+        Some(Unanswered::Queue { client }) => {
+            return needless(format!(
+                "{client:?} has no open request, but does not send its next one"
+            ));
+        }
         None => {}
     }
 
@@ -158,35 +178,25 @@ pub(crate) fn replicas_respond(waits: &Waits<'_>, history: &History) -> Result<(
     Ok(())
 }
 
-/// Checks that a client which has lost no message is left waiting only for a query. This finds the waits that
-/// [`replicas_respond`] cannot see, for example a front end that sends nothing until gossip has spread.
-/// No message may be in flight in this state.
-pub(crate) fn clients_go_on(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    if state.history.has_client_fault {
-        return Ok(());
+/// Checks a request that is still open although no message is in flight, and none of its client was lost.
+/// This finds what [`replicas_respond`] cannot see, for example a query that waits in a list of a reader's
+/// own.
+pub(crate) fn clients_go_on(
+    waits: &Waits<'_>,
+    client: ClientId,
+    request: &Request<Transcript>,
+) -> Result<(), Violation> {
+    if let Request::Update(update) | Request::Independent(update) = request {
+        return needless(format!(
+            "{client:?} still waits for update {update}, and no message is in flight"
+        ));
     }
 
-    for client in clients(model, state) {
-        let (id, front_end) = (client.id, &client.state.front_end);
-        if front_end.in_flight.is_empty() && !front_end.outbox.is_empty() {
-            return needless(format!("{id:?} has no open request, but does not send its next one"));
-        }
-
-        for open in front_end.in_flight.values() {
-            if let Request::Update(update) | Request::Independent(update) = open.request {
-                return needless(format!(
-                    "{id:?} still waits for update {update}, and no message is in flight"
-                ));
-            }
-
-            // We cannot tell where a query is if no replica holds it back, so it may wait for any of them.
-            let waits = Waits::new(model, state);
-            if waits.replicas.iter().all(|replica| waits.could_answer(replica, id)) {
-                return needless(format!(
-                    "{id:?} still waits for its query, although each replica has all that it has seen"
-                ));
-            }
-        }
+    // We cannot tell where a query is if no replica holds it back, so it may wait for any of them.
+    if waits.replicas.iter().all(|replica| waits.could_answer(replica, client)) {
+        return needless(format!(
+            "{client:?} still waits for its query, although each replica has all that it has seen"
+        ));
     }
     Ok(())
 }

@@ -86,20 +86,27 @@ impl FairRun {
 }
 
 impl Player<'_> {
-    /// Plays rounds until a state repeats, and returns whether the last round has still had an effect.
+    /// Plays rounds until a state repeats, and returns whether messages would be sent forever.
     fn play(&mut self) -> bool {
         self.deliver_all();
 
-        let mut visited = Vec::new();
-        loop {
-            visited.push(self.state().clone());
-            let steps_before = self.steps.len();
+        // The state before each round, with the number of steps up to it.
+        let mut rounds = Vec::new();
+        let cycle_start = loop {
+            rounds.push((self.state().clone(), self.steps.len()));
             self.fire_all_timers();
 
-            if visited.contains(self.state()) || self.must_stop() {
-                return self.steps.len() > steps_before || !is_quiet(self.state());
+            if let Some((_, start)) = rounds.iter().find(|(state, _)| state == self.state()) {
+                break *start;
             }
-        }
+            if self.must_stop() {
+                break self.steps.len() / 2;
+            }
+        };
+
+        // A timer may go on changing a variable, for example a counter of ticks, as long as it sends nothing.
+        self.steps[cycle_start..].iter().any(|step| !is_quiet(&step.state))
+            || !is_quiet(self.state())
     }
 
     fn fire_all_timers(&mut self) {

@@ -5,11 +5,12 @@ use crate::{
     Transcript,
     clusters::{Cluster, Feature},
     model::{Action, ClusterModel, Packet, State, in_flight, is_gossip, replica_state},
+    properties::Updates,
 };
 use chinwag_proto::{
     Message, Timer,
     actor::{ActorState, Role},
-    causal::{ClientId, ReplicaId, RequestId, Serial, Update},
+    causal::{ClientId, FrontEndState, ReplicaId, RequestId, Serial, Update},
 };
 use stateright::actor::Id;
 
@@ -45,6 +46,10 @@ pub enum Unanswered {
     Query { replica: ReplicaId, id: RequestId },
     /// A front end has got a reply to the update `id`, and still waits for it.
     Reply { id: RequestId },
+    /// A front end has got an answer with these updates to the query `id`, and still waits for it.
+    Answer { id: RequestId, updates: Updates },
+    /// A front end has no open request any more, but does not send its next one.
+    Queue { client: ClientId },
 }
 
 impl History {
@@ -140,12 +145,27 @@ impl Delivery<'_> {
                 let is_done = responds(id) || state.causal.waiting.contains_key(&id);
                 (!is_done).then_some(Unanswered::Query { replica, id })
             }
-            (ActorState::Client(state), &Message::UpdateReply { id, .. }) => {
-                let is_own = id.client == self.model.client_id(self.packet.dst);
-                let is_open = is_own && state.front_end.in_flight.contains_key(&id.serial.number);
-                is_open.then_some(Unanswered::Reply { id })
+            (ActorState::Replica(_), _) => None,
+            (ActorState::Client(state), _) => self.unanswered_at_client(&state.front_end),
+        }
+    }
+
+    fn unanswered_at_client(&self, front_end: &FrontEndState<Transcript>) -> Option<Unanswered> {
+        let client = self.model.client_id(self.packet.dst);
+        if front_end.in_flight.is_empty() && !front_end.outbox.is_empty() {
+            return Some(Unanswered::Queue { client });
+        }
+
+        let message = &self.packet.msg.0;
+        let id = responds_to(message)?;
+        if id.client != client || !front_end.in_flight.contains_key(&id.serial.number) {
+            return None;
+        }
+        match message {
+            Message::QueryReply { answer, .. } => {
+                Some(Unanswered::Answer { id, updates: Updates::of(answer) })
             }
-            _ => None,
+            _ => Some(Unanswered::Reply { id }),
         }
     }
 

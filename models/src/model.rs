@@ -45,10 +45,13 @@ use std::{
 /// The default of [`ClusterModel::steps_max`]: several times as many as the largest model needs.
 const STEPS_MAX: usize = 600_000;
 
-/// The hashes in a state are compared after this many first steps, and then once in [`HASH_INTERVAL`] steps.
+/// The search tests its assumptions in this many first steps, and then once in [`SAMPLE_INTERVAL`] steps.
 /// That misses little, because each state of an actor occurs in very many states of the cluster.
-const HASHED_STEPS: usize = 2_000;
-const HASH_INTERVAL: usize = 61;
+const SAMPLED_STEPS: usize = 1_000;
+const SAMPLE_INTERVAL: usize = 127;
+
+/// How often the faster forms repeat each of their first steps, to see whether it always has the same result.
+const REPETITIONS: usize = 20;
 
 /// The states of all actors, their timers, and the messages in flight.
 pub type State = ActorModelState<GossipActor<Transcript>, History>;
@@ -223,12 +226,41 @@ impl ClusterModel {
         let Action::Deliver { src, dst, msg } = action else { return next };
         let packet = || Packet { src: *src, dst: *dst, msg: msg.clone() };
 
-        // Stateright would leave a message in the network if its receiver ignores it.
-        let next = next.or_else(|| self.system.next_state(state, Action::Drop(packet())))?;
+        let next = next.unwrap_or_else(|| self.consume_ignored(state, packet()));
         if self.is_urgent(action) {
             self.progress.assumptions.check_response(state, &packet(), &next);
         }
         Some(next)
+    }
+
+    /// Completes the delivery of a message that its receiver ignores. Stateright would leave it in the
+    /// network, and would not record it in the history.
+    fn consume_ignored(&self, state: &State, packet: Packet) -> State {
+        let Packet { src, dst, msg } = &packet;
+        let arrival = Envelope { src: *src, dst: *dst, msg };
+        let history = (self.system.record_msg_in)(&(), &state.history, arrival);
+
+        let mut next =
+            self.system.next_state(state, Action::Drop(packet)).expect("a loss has an effect");
+        if let Some(history) = history {
+            next.history = history;
+        }
+        next
+    }
+
+    /// Looks for edits that would mislead the search, in a step that has had this result.
+    fn sample(&self, state: &State, action: &Action, next: Option<&State>) {
+        let assumptions = &self.progress.assumptions;
+        if let Some(next) = next {
+            assumptions.compare_hashes(next);
+        }
+
+        // The plain form makes each step of an actor many times anyway, but the others only once.
+        let is_early = self.progress.calls.load(Relaxed) < SAMPLED_STEPS;
+        let repetitions = if self.form != Form::Plain && is_early { REPETITIONS } else { 1 };
+        if (0..repetitions).any(|_| self.perform(state, action).as_ref() != next) {
+            assumptions.is_nondeterministic.store(true, Relaxed);
+        }
     }
 }
 
@@ -258,8 +290,14 @@ impl Model for ClusterModel {
         let calls = self.progress.calls.fetch_add(1, Relaxed);
 
         // Turn a handler's panic into a state, so that the checker can show the run that leads to it.
-        let mut next = match panic::catch_unwind(AssertUnwindSafe(|| self.perform(state, &action)))
-        {
+        let step = AssertUnwindSafe(|| {
+            let next = self.perform(state, &action);
+            if calls < SAMPLED_STEPS || calls.is_multiple_of(SAMPLE_INTERVAL) {
+                self.sample(state, &action, next.as_ref());
+            }
+            next
+        });
+        let mut next = match panic::catch_unwind(step) {
             Ok(next) => next?,
             Err(panic) => {
                 let mut last = state.clone();
@@ -269,9 +307,6 @@ impl Model for ClusterModel {
         };
 
         history::note_step(self, state, action, &mut next);
-        if calls < HASHED_STEPS || calls.is_multiple_of(HASH_INTERVAL) {
-            self.progress.assumptions.compare_hashes(&next);
-        }
         Some(next)
     }
 

@@ -114,8 +114,8 @@ enum Condition {
     EachValue(fn(ReplicaId, &Transcript, &Causes) -> Result<(), Violation>),
     /// Judges each state in which a replica delays a request.
     EachDelay(fn(&Waits<'_>, &History) -> Result<(), Violation>),
-    /// Judges each quiet state with [`availability::clients_go_on`].
-    ClientsGoOn,
+    /// Judges each open request in a quiet state, unless a fault has hit a client.
+    EachStall(fn(&Waits<'_>, ClientId, &Request<Transcript>) -> Result<(), Violation>),
     /// A liveness property, which judges the end of each continuation.
     Eventually(fn(&ClusterModel, &Ending) -> Result<(), Violation>),
 }
@@ -131,7 +131,7 @@ pub static PROPERTIES: [Property; 7] = [
     },
     Property { name: EVENTUAL_RESPONSES, condition: Condition::Eventually(requests_are_answered) },
     Property { name: EVENTUAL_AGREEMENT, condition: Condition::Eventually(replicas_converge) },
-    Property { name: CLIENTS_GO_ON, condition: Condition::ClientsGoOn },
+    Property { name: CLIENTS_GO_ON, condition: Condition::EachStall(availability::clients_go_on) },
 ];
 
 impl Property {
@@ -148,7 +148,7 @@ impl Property {
 
     /// Returns whether the property judges only the quiet states, without continuing them.
     fn needs_quiet_state(&self) -> bool {
-        matches!(self.condition, Condition::ClientsGoOn)
+        matches!(self.condition, Condition::EachStall(_))
     }
 
     /// Checks the property in one state.
@@ -166,8 +166,15 @@ impl Property {
             Condition::EachDelay(check) if availability::has_delayed_request(state) => {
                 check(&Waits::new(model, state), &state.history)
             }
-            Condition::ClientsGoOn if is_quiet(state) => availability::clients_go_on(model, state),
-            Condition::EachDelay(_) | Condition::ClientsGoOn => Ok(()),
+            Condition::EachStall(check) if is_quiet(state) && !state.history.has_client_fault => {
+                for client in clients(model, state) {
+                    for open in client.state.front_end.in_flight.values() {
+                        check(&Waits::new(model, state), client.id, &open.request)?;
+                    }
+                }
+                Ok(())
+            }
+            Condition::EachDelay(_) | Condition::EachStall(_) => Ok(()),
             Condition::Eventually(check) => match FairRun::of(model, state) {
                 Some(run) => check(model, &run.ending),
                 None => Ok(()),
@@ -588,7 +595,7 @@ impl<'a> Causality<'a> {
                         let answer = answers.next();
                         let known = seen.union(early);
                         causality.reads.push(Read { client: client.id, seen, known, answer });
-                        answer.into_iter().flatten().for_each(|update| seen.insert(*update));
+                        seen = seen.union(Updates::of(answer.map_or(&[], Vec::as_slice)));
                     }
                     Request::Tell { to, .. } => {
                         told.insert(*to, Told { seen, known: seen.union(early) });
@@ -601,15 +608,21 @@ impl<'a> Causality<'a> {
 }
 
 /// A set of updates, with one bit for each number that a script can write. The search makes millions of them.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Updates([u64; 4]);
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Updates([u64; 4]);
 
 impl Updates {
-    pub fn contains(&self, update: u8) -> bool {
+    pub(crate) fn of(list: &[u8]) -> Self {
+        let mut updates = Self::default();
+        list.iter().for_each(|update| updates.insert(*update));
+        updates
+    }
+
+    pub(crate) fn contains(&self, update: u8) -> bool {
         self.0[usize::from(update / 64)] & (1 << (update % 64)) != 0
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = u8> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = u8> {
         ones(&self.0).map(|update| update as u8)
     }
 

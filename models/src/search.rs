@@ -66,6 +66,8 @@ pub enum Obstacle {
     IncompleteHash,
     /// The search was to use only the folded form, which has a doubt.
     Doubt(Doubt),
+    /// A handler has had different results for the same state and input.
+    Nondeterminism,
     /// A handler does not return.
     Hang,
     /// Code outside the handlers has panicked.
@@ -100,10 +102,14 @@ pub fn search(model: &ClusterModel) -> Report {
     }
 
     // A counterexample is real even if the search has skipped states, but no other result is.
-    if assumptions.has_incomplete_hash.load(Relaxed) {
+    let broken = [
+        (&assumptions.has_incomplete_hash, Obstacle::IncompleteHash),
+        (&assumptions.is_nondeterministic, Obstacle::Nondeterminism),
+    ];
+    if let Some((_, obstacle)) = broken.into_iter().find(|(flag, _)| flag.load(Relaxed)) {
         match &mut report.outcome {
             Outcome::Violated(run) => run.is_shortest = false,
-            outcome => *outcome = Outcome::Unfinished(Obstacle::IncompleteHash),
+            outcome => *outcome = Outcome::Unfinished(obstacle),
         }
     }
     report
@@ -488,6 +494,14 @@ impl fmt::Display for Counterexample {
             writeln!(
                 f,
                 "     From here on, nothing happens: no message is in flight, and no timer sends one."
+            )?;
+        }
+
+        let length_max = self.model.cluster.run_length_max();
+        if self.steps.len() - self.searched >= length_max {
+            writeln!(
+                f,
+                "     A continuation counts as endless after {length_max} steps, so it ends here."
             )?;
         }
 

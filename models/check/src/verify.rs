@@ -5,7 +5,8 @@ use crate::{Exit, Result, notation, own_cluster, watch};
 use chinwag_models::{
     clusters::{CLUSTERS, Cluster},
     explorer,
-    model::ClusterModel,
+    folded::Doubt,
+    model::{ClusterModel, Form},
     properties::{self, CONSISTENCY, GUARANTEES, Guarantee},
     search::{Counterexample, Obstacle, Outcome, Report},
 };
@@ -22,10 +23,7 @@ const SHRINK: &str = "\
 Or search a smaller cluster of your own. Each of these saves a large factor:
   - name the replica of a request, as in `read@rm1`, because the search otherwise tries all of them
   - take away a replica, a request, or a feature
-  - lower --retries or --in-flight";
-
-const FAIR_ORDER: &str =
-    "Once the faults stop, the timers fire in one fixed order. No other order was tried.";
+  - lower --retries, if you have any";
 
 /// Searches the models, and prints the verdict. After a violation, it suggests an `explore` command that ends
 /// with `arguments`.
@@ -43,9 +41,10 @@ pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
     match &outcome {
         Outcome::Holds => {}
         Outcome::Violated(run) => print_counterexample(cluster, run, arguments)?,
-        Outcome::Vacuous(name) if *name == cluster.witness.name => {
-            writeln!(out, "\nThis model never reaches its situation, so it shows nothing.")?
-        }
+        Outcome::Vacuous(name) if *name == cluster.witness.name => writeln!(
+            out,
+            "\nThis model never reaches its situation, as witnesses.rs defines it, so it shows nothing."
+        )?,
         Outcome::Vacuous(name) => {
             writeln!(out, "\nNo state within the bounds of this model satisfies \"{name}\".")?
         }
@@ -187,9 +186,15 @@ fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
              Hash all that `==` compares."
                 .into()
         }
+        Obstacle::Doubt(Doubt::TooLarge) => {
+            format!("{}.\nA higher --steps-max may help.\n{SHRINK}", Doubt::TooLarge)
+        }
         Obstacle::Doubt(doubt) => {
             format!("{doubt}.\nTo look for a counterexample, leave out --folded.")
         }
+        Obstacle::Nondeterminism => "a handler has had different results for the same input.\n\
+             Look for a random number, a clock, a `static` or the order of a `HashMap`."
+            .into(),
         Obstacle::Hang => "a handler does not return.\nLook for an endless loop.".into(),
         Obstacle::Panic => "of the panic above.".into(),
     };
@@ -286,18 +291,19 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
     }
 
     // Random runs count no states.
+    let is_plain = model.form == Form::Plain || model.progress.plain_form_reason.get().is_some();
+    let form = if is_plain { "plain" } else { "compact" };
     if states > 0 {
-        writeln!(out, "Stateright has reached {states} states.")?;
+        writeln!(out, "Stateright has reached {states} states of the {form} form.")?;
     }
     if let Outcome::Holds = outcome {
-        let Cluster { gossip_in_flight, retries, .. } = model.cluster;
+        let bound = model.cluster.gossip_in_flight;
+        writeln!(out, "Covered:     every order of steps, with lost and reordered gossip.")?;
         writeln!(
             out,
-            "Covered:     every order of steps, with lost and reordered gossip.\n\
-             Not covered: duplicated messages, a timer while the gossip in flight is at its bound of \
-             {gossip_in_flight} (--in-flight),\n             and retries beyond {retries} before the faults \
-             stop.\n{FAIR_ORDER}"
+            "Not covered: duplicated gossip, and more in flight than its bound of {bound} (--in-flight)."
         )?;
+        print_other_bounds(&model.cluster, "the faults have stopped")?;
     }
 
     let random_steps = model.progress.random_steps.load(Relaxed);
@@ -311,15 +317,34 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
 }
 
 fn print_coverage_of_folded_form(cluster: &Cluster, states: usize) -> Result<()> {
-    let retries = cluster.retries;
     writeln!(
         io::stdout(),
         "Stateright has searched the folded form. Each of its {states} folded states stands for many plain \
          ones.\n\
          Covered:     every order of steps, with any amount of gossip in flight, lost, reordered and \
-         duplicated.\n\
-         Not covered: duplicated messages of clients, and retries beyond {retries} before gossip has \
-         settled.\n{FAIR_ORDER}"
+         duplicated."
+    )?;
+    print_other_bounds(cluster, "gossip has settled")
+}
+
+/// Prints what a pass leaves out in every form. A client retries beyond its bound only after `event`.
+fn print_other_bounds(cluster: &Cluster, event: &str) -> Result<()> {
+    let mut out = io::stdout();
+
+    let retries = cluster.retries;
+    if retries > 0 {
+        writeln!(out, "Not covered: more retries than {retries}, except at rm0 once {event}.")?;
+    } else if cluster.has_crashes() {
+        writeln!(
+            out,
+            "Not covered: lost messages of clients, and retries other than that of a query after a crash."
+        )?;
+    } else {
+        writeln!(out, "Not covered: lost messages of clients, and any retry (--retries).")?;
+    }
+    writeln!(
+        out,
+        "Not covered: other fair orders than a fixed one, once the faults have stopped."
     )?;
     Ok(())
 }
@@ -331,7 +356,8 @@ fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
     let faults = if is_lossy { "lost and reordered" } else { "reordered" };
     writeln!(
         out,
-        "Stateright searches all states of small clusters, in which messages are {faults}.\n"
+        "Stateright searches all states of small clusters, in which messages are {faults}.\n\
+         Each has bounds on its requests, its retries and the gossip in flight, which --list shows.\n"
     )?;
     writeln!(
         out,
@@ -372,6 +398,7 @@ fn must_exit(obstacle: Obstacle) -> bool {
         Obstacle::StepLimit
         | Obstacle::EndlessRun
         | Obstacle::IncompleteHash
+        | Obstacle::Nondeterminism
         | Obstacle::Doubt(_) => false,
         Obstacle::Memory | Obstacle::Hang | Obstacle::Panic => true,
     }

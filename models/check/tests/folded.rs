@@ -15,6 +15,7 @@ use chinwag_models::{
 };
 use chinwag_proto::{
     Destination, Effects, Message, Sender, Timer,
+    causal::WaitingQuery,
     node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
 };
 use std::sync::Arc;
@@ -102,6 +103,14 @@ fn bug_that_needs_overtaken_gossip_is_not_passed() {
     assert_eq!(doubt(&model), Some(Doubt::Suspicion));
 }
 
+/// The violation ends with the delivery of the answer, which belongs to the same step of the folded form.
+#[test]
+fn state_before_an_urgent_delivery_is_judged() {
+    let cluster = Cluster { replicas: 1, clients: &["read"], ..THREE_REPLICAS };
+
+    assert_eq!(doubt(&edited_in(cluster, Edit::KeepsAnsweredQueries)), Some(Doubt::Suspicion));
+}
+
 #[test]
 fn steps_outside_the_arguments_are_not_passed() {
     for edit in [Edit::StopsItsTimer, Edit::RepliesAtEachTimer] {
@@ -110,7 +119,10 @@ fn steps_outside_the_arguments_are_not_passed() {
 }
 
 fn edited(edit: Edit) -> ClusterModel {
-    let cluster = Cluster { clients: &["write:1@rm0 write:2@rm0"], ..THREE_REPLICAS };
+    edited_in(Cluster { clients: &["write:1@rm0 write:2@rm0"], ..THREE_REPLICAS }, edit)
+}
+
+fn edited_in(cluster: Cluster, edit: Edit) -> ClusterModel {
     let mut model = folded(cluster, Variant::CORRECT);
     for actor in &mut model.system.actors {
         actor.steps = Arc::new(edit);
@@ -122,6 +134,7 @@ fn edited(edit: Edit) -> ClusterModel {
 enum Edit {
     ClearsOtherAcknowledgements,
     PanicsAtOvertakenGossip,
+    KeepsAnsweredQueries,
     StopsItsTimer,
     RepliesAtEachTimer,
 }
@@ -147,6 +160,9 @@ impl Steps<Transcript> for Edit {
                     gossip.ts.covers(&state.causal.timestamp_table[from.index()]),
                     "on purpose"
                 );
+            }
+            (Self::KeepsAnsweredQueries, Input::Message(_, Message::Query { id, prev, query })) => {
+                state.causal.waiting.insert(id, WaitingQuery { prev, query });
             }
             (Self::StopsItsTimer, Input::Timer(_)) => fx.start_timers.clear(),
             (Self::RepliesAtEachTimer, Input::Timer(_)) => {

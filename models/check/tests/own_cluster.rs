@@ -107,7 +107,7 @@ fn one_crash_finds_a_missing_journal() {
 fn repeated_crashes_reach_other_states() {
     let states = |with| {
         let text = check(&["--client=write:1@rm0", with, "--plain"], 0);
-        text.lines().find(|line| line.ends_with(" states.")).unwrap().to_owned()
+        text.lines().find(|line| line.contains(" states of ")).unwrap().to_owned()
     };
 
     assert_ne!(states("--with=crashes"), states("--with=repeated-crashes"));
@@ -203,11 +203,12 @@ fn search_that_meets_its_limit_gets_no_verdict() {
 
 #[test]
 fn pass_says_what_it_covers() {
-    let folded = check(&["--replicas=3"], 0);
+    let folded = check(&["--retries=1"], 0);
     let plain = check(&["--client=write:1", "--in-flight=2", "--plain"], 0);
 
     assert!(folded.contains("any amount of gossip") && !folded.contains("has reached"), "{folded}");
-    assert!(folded.contains("retries beyond 0 before gossip has settled"), "{folded}");
+    assert!(folded.contains("than 1, except at rm0 once gossip has settled"), "{folded}");
+    assert!(plain.contains("any retry"), "{plain}");
     assert!(plain.contains("its bound of 2") && !plain.contains("any amount"), "{plain}");
 }
 

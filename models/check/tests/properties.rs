@@ -5,9 +5,10 @@ use chinwag_models::{
     Transcript,
     assumptions::Samples,
     clusters::{Cluster, Feature},
+    history::History,
     model::{ClusterModel, Form, State, in_flight, replica_state},
     own_properties::Property,
-    properties::{self, AVAILABILITY, CONSISTENCY, PROGRESS, QUIESCENCE},
+    properties::{self, AVAILABILITY, CONSISTENCY, QUIESCENCE},
     search::{Counterexample, Obstacle, Outcome, search},
     seeded_bugs::Variant,
     witnesses::APPLIED_UPDATE,
@@ -19,7 +20,7 @@ use chinwag_proto::{
 };
 use stateright::Expectation;
 use std::{
-    hash::{Hash, Hasher},
+    hash::{BuildHasher, Hash, Hasher, RandomState},
     sync::{Arc, atomic::Ordering::Relaxed},
 };
 
@@ -182,7 +183,9 @@ fn each_edit_breaks_its_guarantee() {
         (retries, Edit::PausesUntilSecondReply, AVAILABILITY),
         (at_home, Edit::AppliesOnceEverywhere, AVAILABILITY),
         (crashes, Edit::RetriesQueryWithoutDependencies, CONSISTENCY),
-        (SESSION, Edit::AsksAgainAfterEachAnswer, PROGRESS),
+        (SESSION, Edit::AwaitsSecondAnswer, AVAILABILITY),
+        (retries, Edit::SendsOnlyAtItsTimer, AVAILABILITY),
+        (SESSION, Edit::AsksAgainAfterEachAnswer, QUIESCENCE),
         (pulls, Edit::ReturnsPulls, QUIESCENCE),
         (stranger, Edit::AnswersWithBlockedUpdates, CONSISTENCY),
     ] {
@@ -214,6 +217,35 @@ fn bouncing_that_a_timer_ends_is_no_violation() {
     }
 }
 
+#[test]
+fn timer_that_only_counts_its_ticks_is_no_endless_gossip() {
+    for model in each_form(SESSION) {
+        assert!(matches!(
+            search(&edited(model, Edit::GossipsAtEverySecondTick)).outcome,
+            Outcome::Holds
+        ));
+    }
+}
+
+#[test]
+fn random_handler_gets_no_verdict() {
+    let model = edited(folded(SESSION, Variant::CORRECT), Edit::SkipsAGossipAtRandom);
+
+    assert!(matches!(search(&model).outcome, Outcome::Unfinished(Obstacle::Nondeterminism)));
+}
+
+#[test]
+fn ignored_message_is_recorded_in_the_history() {
+    let [mut model, _] = each_form(Cluster { clients: &["read@rm0"], retries: 1, ..SESSION });
+    model.system = model.system.record_msg_in(|(), history, arrival| {
+        let is_answer = matches!(arrival.msg.0, Message::QueryReply { .. });
+        let panic = (is_answer && !history.may_crash).then(|| "a second answer".to_owned());
+        is_answer.then(|| History { may_crash: false, panic, ..history.clone() })
+    });
+
+    assert!(counterexample(&model).to_string().ends_with("a second answer."));
+}
+
 fn edited(mut model: ClusterModel, edit: Edit) -> ClusterModel {
     for actor in &mut model.system.actors {
         actor.steps = Arc::new(edit);
@@ -234,7 +266,11 @@ enum Edit {
     AppliesOnceEverywhere,
     RetriesQueryWithoutDependencies,
     AcknowledgesAtOnce,
+    AwaitsSecondAnswer,
+    SendsOnlyAtItsTimer,
     AsksAgainAfterEachAnswer,
+    GossipsAtEverySecondTick,
+    SkipsAGossipAtRandom,
     ReturnsPulls,
     AnswersWithBlockedUpdates,
 }
@@ -264,6 +300,17 @@ impl Steps<Transcript> for Edit {
                     Sender::FrontEnd(id) => Destination::FrontEnd(id),
                 };
                 fx.sends.push((to, response));
+                return fx;
+            }
+        }
+
+        if let Input::Timer(timer) = input {
+            // The number of unsent updates has no other use without batches.
+            state.causal.unsent ^= u32::from(*self == Self::GossipsAtEverySecondTick);
+            let is_unlucky =
+                *self == Self::SkipsAGossipAtRandom && RandomState::new().hash_one(0) % 2 == 0;
+            if state.causal.unsent == 1 || is_unlucky {
+                fx.start_timers.push(timer);
                 return fx;
             }
         }
@@ -317,10 +364,7 @@ impl Steps<Transcript> for Edit {
                 Self::AwaitsSecondReply,
                 Input::Message(_, Message::UpdateReply { decided: None, .. }),
             ) => Effects::default(),
-            (
-                Self::AsksAgainAfterEachAnswer,
-                Input::Message(from, Message::QueryReply { id, .. }),
-            ) => {
+            (Self::AwaitsSecondAnswer, Input::Message(from, Message::QueryReply { id, .. })) => {
                 let refusal = Message::Refused { id, reason: Refusal::ReadOnly };
                 Handlers.client(front_end, state, Input::Message(from, refusal))
             }
@@ -347,6 +391,20 @@ impl Steps<Transcript> for Edit {
                     .values_mut()
                     .for_each(|open| open.prev = front_end.membership.zero());
                 Handlers.client(front_end, state, input)
+            }
+            (
+                Self::AsksAgainAfterEachAnswer,
+                input @ Input::Message(_, Message::QueryReply { id, .. }),
+            ) => {
+                let mut fx = Handlers.client(front_end, state, input);
+                let query = Message::Query { id, prev: state.ts.clone(), query: () };
+                fx.sends.push((Destination::Replica(state.contact), query));
+                fx
+            }
+            (Self::SendsOnlyAtItsTimer, input @ Input::Request(_)) => {
+                let mut fx = Handlers.client(front_end, state, input);
+                fx.sends.clear();
+                fx
             }
             (_, input) => Handlers.client(front_end, state, input),
         }

@@ -171,14 +171,10 @@ impl Reducer {
             return None;
         }
 
-        self.deliver_urgent(&mut next);
-        Some(next)
-    }
-
-    pub fn deliver_urgent(&mut self, state: &mut CompactState) {
-        while let Some(delivery) = self.tables.urgent_delivery(state) {
-            self.tables.perform(state, delivery);
+        while let Some(delivery) = self.tables.urgent_delivery(&next) {
+            self.tables.perform(&mut next, delivery);
         }
+        Some(next)
     }
 
     /// Returns the quiet state in which the late messages are lost. Returns `None` if a message must arrive,

@@ -12,7 +12,7 @@ use crate::{
 use ahash::AHashMap;
 use chinwag_proto::{
     Timer,
-    actor::{ActorState, ClientState, Sortable, Stored},
+    actor::{ActorState, Sortable, Stored},
     causal::ReplicaId,
 };
 use smallvec::SmallVec;
@@ -353,16 +353,15 @@ impl Tables {
         verdict
     }
 
-    /// Returns whether a client has a request that is not complete, although no fault has hit a client.
+    /// Returns whether a client has an open request, although no fault has hit a client. Only then does
+    /// [`Self::is_available`] have anything to judge.
     pub fn has_waiting_client(&self, state: &CompactState) -> bool {
         if self.history(state).has_client_fault {
             return false;
         }
 
         state.locals.iter().any(|&local| match &*self[local].state {
-            ActorState::Client(ClientState { front_end, .. }) => {
-                !front_end.in_flight.is_empty() || !front_end.outbox.is_empty()
-            }
+            ActorState::Client(client) => !client.front_end.in_flight.is_empty(),
             ActorState::Replica(_) => false,
         })
     }

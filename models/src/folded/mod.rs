@@ -52,7 +52,7 @@ impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Suspicion => "it cannot rule out a violation",
-            Self::TooLarge => "the cluster is too large for it",
+            Self::TooLarge => "the cluster is too large for its limits",
             Self::Unsupported(reason) => reason,
         })
     }
@@ -228,15 +228,15 @@ impl Folder {
             let outcomes =
                 self.outcomes(Trigger { cloud: *cloud, history: outside.history, made })?;
             for Outcome { effect, cloud } in outcomes.iter() {
-                let reducer = &mut self.handlers.reducer;
                 let mut outside = outside.clone();
-                reducer.tables.perform_outside(
-                    &mut outside,
-                    made,
-                    effect.history,
-                    &effect.to_clients,
-                );
-                reducer.deliver_urgent(&mut outside);
+                let tables = &self.handlers.reducer.tables;
+                tables.perform_outside(&mut outside, made, effect.history, &effect.to_clients);
+
+                // The states before the urgent deliveries are not stored, so they must be judged here.
+                while let Some(delivery) = self.handlers.reducer.tables.urgent_delivery(&outside) {
+                    self.judge_safety(&outside, *cloud)?;
+                    self.handlers.reducer.tables.perform(&mut outside, delivery);
+                }
                 next.push(FoldedState { outside, cloud: *cloud });
             }
         }
@@ -327,19 +327,26 @@ impl Folder {
     fn judge(&mut self, state: &FoldedState) -> Result<(), Doubt> {
         let FoldedState { outside, cloud } = state;
         let CompleteCloud { views, survivors, .. } = &*Arc::clone(&self.clouds[*cloud]);
-        if !outside.is_safe {
-            return Err(Doubt::Suspicion);
-        }
-
-        if self.safe.insert((*cloud, self.handlers.reducer.tables.observed(outside))) {
-            self.holds_in_all(outside, views, |reducer, whole| reducer.tables.is_safe(whole))?;
-        }
+        self.judge_safety(outside, *cloud)?;
 
         let Some(quiet) = self.handlers.reducer.lose_all(outside) else { return Ok(()) };
         if self.handlers.reducer.tables.has_waiting_client(&quiet) {
             self.holds_in_all(&quiet, views, |reducer, whole| reducer.tables.is_available(whole))?;
         }
         self.holds_in_all(&quiet, survivors, Reducer::is_live)
+    }
+
+    fn judge_safety(&mut self, outside: &CompactState, cloud: usize) -> Result<(), Doubt> {
+        if !outside.is_safe {
+            return Err(Doubt::Suspicion);
+        }
+
+        let is_new = self.safe.insert((cloud, self.handlers.reducer.tables.observed(outside)));
+        if !is_new {
+            return Ok(());
+        }
+        let complete = Arc::clone(&self.clouds[cloud]);
+        self.holds_in_all(outside, &complete.views, |reducer, whole| reducer.tables.is_safe(whole))
     }
 
     /// Puts each combination of replica states beside the clients, and judges the result.
