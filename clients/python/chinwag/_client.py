@@ -109,8 +109,11 @@ class AsyncClient(AsyncWrites):
 
         A `fresh` answer reflects all updates of the reachable replicas, and every ordered update that was
         acknowledged before. It needs a quorum.
+
+        A page of the store's keys also has `next`: the `after` of the next page, or `None` on the last one.
         """
-        return (await self._query(query, fresh))["answer"]
+        reply = await self._query(query, fresh)
+        return {**reply["answer"], "next": reply["next"]} if "next" in reply else reply["answer"]
 
     def subscribe(
         self, query: Any, *, since: str | None = None, on_isolated: Callable[[bool], object] | None = None
@@ -141,7 +144,11 @@ class AsyncClient(AsyncWrites):
         return Entry([], None, None, reply["context"])
 
     async def read(self, keys: Iterable[str], *, fresh: bool = False) -> dict[str, Item]:
-        """Returns these keys with their versions, from one state of a replica. Absent keys are left out."""
+        """Returns these keys with their versions, from one state of a replica. Absent keys are left out.
+
+        If they exceed one answer, `TooLarge` replaces large collections and concurrent values. If that is not
+        enough, this fails with `answer_too_large`.
+        """
         answer = await self.query({"read": list_of("keys", keys, str)}, fresh=fresh)
         return {item["key"]: decode_item(item) for item in answer["items"]}
 
@@ -164,11 +171,16 @@ class AsyncClient(AsyncWrites):
     async def scan(self, prefix: str = "") -> AsyncIterator[Item]:
         """Yields all keys that begin with `prefix`. Each page can come from a later state."""
         session, selection = self._session, texts(prefix=prefix)
-        while page := (await self.query({"scan": selection}))["items"]:
-            for item in page:
+        while True:
+            page = await self.query({"scan": selection})
+            for item in page["items"]:
                 yield decode_item(item)
+
+            # A server of an earlier release sends no `next`, and then only an empty page is the end.
+            selection["after"] = page.get("next", page["items"][-1]["key"] if page["items"] else None)
+            if selection["after"] is None:
+                return
             session.check()
-            selection["after"] = page[-1]["key"]
 
     async def entries(self, prefix: str = "") -> AsyncIterator[tuple[str, list[Any]]]:
         """Yields the key and the values of each item of `scan`."""
@@ -317,11 +329,16 @@ class AsyncClient(AsyncWrites):
         values = decode_values(
             (await self.query({"lookup": checked("key", key, str)}, fresh=fresh))["values"]
         )
-        if kind is not int and any(isinstance(value, TooLarge) for value in values):
-            values = [part async for part in self.elements(key)]
+
+        # A key has at most one collection of each type, so one that is in the answer is complete.
+        types = set(map(type, values))
+        if kind is not int and kind not in types and TooLarge in types:
+            # The other values stay, because a key that has only texts is not an empty collection.
+            values = [value for value in values if not isinstance(value, TooLarge)]
+            values += [part async for part in self.elements(key)]
 
         parts = [value for value in values if isinstance(value, kind)]
         if values and not parts:
-            found = type(values[0]).__name__
+            found = type(values[-1]).__name__
             raise Error("wrong_type", f"key {key!r} has `{found}`, not `{kind.__name__}`: read it with `get`")
         return parts

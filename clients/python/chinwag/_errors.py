@@ -82,6 +82,12 @@ def failure(url: str, status: int, content: bytes) -> Error:
         status = problem.get("status", status)
         return Error(problem["code"], problem["message"], status, problem["may_take_effect"])
 
+    # A server or proxy refuses a long head before the API sees it, so the response has no JSON.
+    if status in (414, 431):
+        remedy = "if this is a watch, name fewer keys or watch a prefix"
+        message = f"the URL or the headers are too long for {url}: {remedy}"
+        return Error("unexpected_response", message, status)
+
     message = f"{url} answers with status {status}, but not as chinwag does: check the URL and the proxy"
     if status >= 500 or status in (408, 429):
         return Error("no_answer", message, status, True)

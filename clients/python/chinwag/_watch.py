@@ -153,7 +153,10 @@ class _Stream(Generic[E]):
 
 
 class Subscription(_Stream[dict[str, Any]]):
-    """Yields the notifications of a query as JSON, and the events `disconnected` and `connected`."""
+    """Yields the notifications of a query as JSON, and the events `disconnected` and `connected`.
+
+    A notification of the kind `progress` only advances the cursor, and its `answer` is `None`.
+    """
 
 
 class Watch(_Stream[Event]):
@@ -174,6 +177,8 @@ class Watch(_Stream[Event]):
 
     def _events(self, page: Any) -> Iterator[Event]:
         if "answer" in page:  # A watch of single keys gets all of them each time.
+            if page["answer"] is None:  # Nothing has changed, and `progress` only advances the cursor.
+                return
             page = {**page, **page["answer"], "cleared": [""], "absent": []}
         elif self._selection["prefix"].startswith(tuple(page["cleared"])):
             self._is_loading = True

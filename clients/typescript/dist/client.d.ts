@@ -23,13 +23,22 @@ export declare class Client {
     withSession(token: string, options?: SessionOptions): Client;
     /** Sends an update in its JSON form, and returns when it is on disk. */
     update(operation: object | string, options?: Record<string, never>): Promise<Receipt>;
-    /** Returns the answer to a query in its JSON form. Integers of 64 bits and more are text. */
+    /**
+     * Returns the answer to a query in its JSON form. Integers of 64 bits and more are text.
+     *
+     * A page of the store's keys also has `next`: the `after` of the next page, or null on the last one.
+     */
     query(query: object | string, options?: ReadOptions): Promise<unknown>;
     /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
     get(key: string, options?: ReadOptions): Promise<Value | undefined>;
     /** Returns all values of a key with its version and the context of this read, even if the key is absent. */
     lookup(key: string, options?: ReadOptions): Promise<Entry>;
-    /** Returns several keys from one state of a replica. Absent keys are left out. */
+    /**
+     * Returns several keys from one state of a replica. Absent keys are left out.
+     *
+     * If they exceed one answer, `too_large` replaces large collections and concurrent values. If that is not
+     * enough, this fails with `answer_too_large`.
+     */
     read(keys: string[], options?: ReadOptions): Promise<Map<string, Item>>;
     /** Yields the keys that begin with `prefix`, which can be empty. Each page can come from a later state. */
     scan(prefix: string, options?: ReadOptions): AsyncGenerator<Item, void>;

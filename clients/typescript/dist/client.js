@@ -52,10 +52,14 @@ export class Client {
         checkOptions(options);
         return this.#writer.write(this.#session, operation);
     }
-    /** Returns the answer to a query in its JSON form. Integers of 64 bits and more are text. */
+    /**
+     * Returns the answer to a query in its JSON form. Integers of 64 bits and more are text.
+     *
+     * A page of the store's keys also has `next`: the `after` of the next page, or null on the last one.
+     */
     async query(query, options) {
-        const { answer } = await this.#ask(query, options);
-        return answer;
+        const { answer, next } = await this.#ask(query, options);
+        return next === undefined ? answer : { ...answer, next };
     }
     /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
     async get(key, options) {
@@ -68,7 +72,12 @@ export class Client {
         const item = answer.items.at(0);
         return item ? { ...decodeItem(item), context } : { key, values: [], version: null, ttlMs: null, context };
     }
-    /** Returns several keys from one state of a replica. Absent keys are left out. */
+    /**
+     * Returns several keys from one state of a replica. Absent keys are left out.
+     *
+     * If they exceed one answer, `too_large` replaces large collections and concurrent values. If that is not
+     * enough, this fails with `answer_too_large`.
+     */
     async read(keys, options) {
         const read = checkArray(keys, "keys").map((key) => checkText(key, "key"));
         const { answer } = await this.#ask({ read }, options);
@@ -81,9 +90,10 @@ export class Client {
         let after = null;
         do {
             session.throwIfLost();
-            const { answer } = await this.#ask({ scan: { prefix, after } }, options);
-            yield* answer.items.map(decodeItem);
-            after = answer.items.at(-1)?.key ?? null;
+            const page = await this.#ask({ scan: { prefix, after } }, options);
+            yield* page.answer.items.map(decodeItem);
+            // A server of an earlier release sends no `next`, and then only an empty page is the end.
+            after = page.next === undefined ? (page.answer.items.at(-1)?.key ?? null) : page.next;
         } while (after !== null);
     }
     /** Yields the key and the values of each item of `scan`. */
@@ -323,8 +333,12 @@ export class Client {
     /** Returns the values of one type, in pages if they are large. */
     async #valuesOfType(key, type, options) {
         const { answer } = await this.#ask({ lookup: checkText(key, "key") }, options);
-        const values = answer.values.map(decodeValue);
-        if (values.some((value) => value.too_large)) {
+        let values = answer.values.map(decodeValue);
+        // A key has at most one collection of each type, so one that is in the answer is complete.
+        const isMissing = type !== "counter" && !values.some((value) => value[type]);
+        if (isMissing && values.some((value) => value.too_large)) {
+            // The other values stay, because a key that has only texts is not an empty collection.
+            values = values.filter((value) => !value.too_large);
             for await (const page of this.elements(key))
                 values.push(page);
         }

@@ -34,6 +34,12 @@ export function errorOf({ code, message, status }, mayTakeEffect) {
 }
 /** Describes a response that does not come from the API, such as the error page of a proxy. */
 export function foreignProblem(url, status) {
+    // A server or proxy refuses a long head before the API sees it, so the response has no JSON.
+    if (status === 414 || status === 431) {
+        const remedy = "if this is a watch, name fewer keys or watch a prefix";
+        const message = `the URL or the headers are too long for ${url}: ${remedy}`;
+        return { code: "unexpected_response", message, status };
+    }
     let code = "unexpected_response";
     if (status === 413)
         code = "request_too_large";

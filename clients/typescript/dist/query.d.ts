@@ -4,6 +4,8 @@ import type { ReadOptions, ReplicaState } from "./types.js";
 export interface QueryResult<Answer> {
     answer: Answer;
     context: string;
+    /** Only for a page of the store's keys: the `after` of the next page, or null on the last one. */
+    next?: string | null;
 }
 export declare function sendQuery<Answer>(session: Session, query: unknown, options: CallOptions & ReadOptions): Promise<QueryResult<Answer>>;
 export declare function askReplicas(session: Session): Promise<ReplicaState[]>;

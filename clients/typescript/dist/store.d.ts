@@ -39,3 +39,8 @@ export declare function blobOf(value: string | Uint8Array): {
 export declare function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOptions): Condition[];
 export declare function decodeItem({ key, values, version, ttl_ms }: RawItem): Item;
 export declare function decodeValue(value: RawValue): Value;
+/**
+ * Returns whether two items of a key are equal. The version does not tell, because it stays the same if a
+ * renewal reorders the values, or if a placeholder gives way to the value that it stood for.
+ */
+export declare function isSameItem(one: Item, other: Item): boolean;

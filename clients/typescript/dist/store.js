@@ -70,6 +70,23 @@ export function decodeItem({ key, values, version, ttl_ms }) {
 export function decodeValue(value) {
     return value.bytes === undefined ? value : { bytes: fromBase64(value.bytes) };
 }
+/**
+ * Returns whether two items of a key are equal. The version does not tell, because it stays the same if a
+ * renewal reorders the values, or if a placeholder gives way to the value that it stood for.
+ */
+export function isSameItem(one, other) {
+    if (one.version !== other.version || one.ttlMs !== other.ttlMs)
+        return false;
+    if (one.values.length !== other.values.length)
+        return false;
+    return one.values.every((value, index) => isSameValue(value, other.values[index]));
+}
+function isSameValue(one, other) {
+    const [bytes, otherBytes] = [one.bytes, other.bytes];
+    if (!bytes || !otherBytes)
+        return JSON.stringify(one) === JSON.stringify(other);
+    return bytes.length === otherBytes.length && bytes.every((byte, index) => byte === otherBytes[index]);
+}
 /** Takes apart the JSON of an enum, which is `"kind"` or `{ kind: content }`. */
 function variantOf(json) {
     if (!isPlainObject(json))

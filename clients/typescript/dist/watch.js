@@ -1,7 +1,7 @@
 // Keeps a copy of some keys of the store, from the messages of a subscription.
 import { checkArray, checkText, invalid, isPlainObject } from "./arguments.js";
 import { toJson } from "./json.js";
-import { decodeItem } from "./store.js";
+import { decodeItem, isSameItem } from "./store.js";
 import { closable, follow } from "./subscription.js";
 export function startWatch(session, what, signal) {
     const selection = selectionOf(what);
@@ -63,13 +63,15 @@ class Copy {
     #commit() {
         const events = [];
         for (const [key, item] of this.#staged) {
-            if (item?.version === this.items.get(key)?.version)
+            const old = this.items.get(key);
+            if (item && old ? isSameItem(item, old) : !item && !old)
                 continue;
             if (item)
                 this.items.set(key, item);
             else
                 this.items.delete(key);
-            events.push(item ? { kind: "changed", ...item } : { kind: "absent", key });
+            // The event has its own values, so that a consumer who sorts them does not change the copy.
+            events.push(item ? { kind: "changed", ...structuredClone(item) } : { kind: "absent", key });
         }
         this.#staged.clear();
         if (this.#isLoading)

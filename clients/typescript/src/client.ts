@@ -99,10 +99,14 @@ export class Client {
     return this.#writer.write(this.#session, operation);
   }
 
-  /** Returns the answer to a query in its JSON form. Integers of 64 bits and more are text. */
+  /**
+   * Returns the answer to a query in its JSON form. Integers of 64 bits and more are text.
+   *
+   * A page of the store's keys also has `next`: the `after` of the next page, or null on the last one.
+   */
   async query(query: object | string, options?: ReadOptions): Promise<unknown> {
-    const { answer } = await this.#ask(query, options);
-    return answer;
+    const { answer, next } = await this.#ask<object>(query, options);
+    return next === undefined ? answer : { ...answer, next };
   }
 
   /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
@@ -118,7 +122,12 @@ export class Client {
     return item ? { ...decodeItem(item), context } : { key, values: [], version: null, ttlMs: null, context };
   }
 
-  /** Returns several keys from one state of a replica. Absent keys are left out. */
+  /**
+   * Returns several keys from one state of a replica. Absent keys are left out.
+   *
+   * If they exceed one answer, `too_large` replaces large collections and concurrent values. If that is not
+   * enough, this fails with `answer_too_large`.
+   */
   async read(keys: string[], options?: ReadOptions): Promise<Map<string, Item>> {
     const read = checkArray(keys, "keys").map((key) => checkText(key, "key"));
     const { answer } = await this.#ask<ItemsAnswer>({ read }, options);
@@ -133,9 +142,11 @@ export class Client {
 
     do {
       session.throwIfLost();
-      const { answer }: QueryResult<ItemsAnswer> = await this.#ask({ scan: { prefix, after } }, options);
-      yield* answer.items.map(decodeItem);
-      after = answer.items.at(-1)?.key ?? null;
+      const page: QueryResult<ItemsAnswer> = await this.#ask({ scan: { prefix, after } }, options);
+      yield* page.answer.items.map(decodeItem);
+
+      // A server of an earlier release sends no `next`, and then only an empty page is the end.
+      after = page.next === undefined ? (page.answer.items.at(-1)?.key ?? null) : page.next;
     } while (after !== null);
   }
 
@@ -443,8 +454,13 @@ export class Client {
     options?: ReadOptions,
   ): Promise<NonNullable<Value[Type]>[]> {
     const { answer } = await this.#ask<{ values: RawValue[] }>({ lookup: checkText(key, "key") }, options);
-    const values = answer.values.map(decodeValue);
-    if (values.some((value) => value.too_large)) {
+    let values = answer.values.map(decodeValue);
+
+    // A key has at most one collection of each type, so one that is in the answer is complete.
+    const isMissing = type !== "counter" && !values.some((value) => value[type]);
+    if (isMissing && values.some((value) => value.too_large)) {
+      // The other values stay, because a key that has only texts is not an empty collection.
+      values = values.filter((value) => !value.too_large);
       for await (const page of this.elements(key)) values.push(page);
     }
 

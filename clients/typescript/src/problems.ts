@@ -55,6 +55,13 @@ export function errorOf({ code, message, status }: Problem, mayTakeEffect: boole
 
 /** Describes a response that does not come from the API, such as the error page of a proxy. */
 export function foreignProblem(url: string, status: number): Problem {
+  // A server or proxy refuses a long head before the API sees it, so the response has no JSON.
+  if (status === 414 || status === 431) {
+    const remedy = "if this is a watch, name fewer keys or watch a prefix";
+    const message = `the URL or the headers are too long for ${url}: ${remedy}`;
+    return { code: "unexpected_response", message, status };
+  }
+
   let code = "unexpected_response";
   if (status === 413) code = "request_too_large";
   if (status >= 500 || status === 408 || status === 429) code = "no_answer";

@@ -152,7 +152,7 @@ export type WatchEvent =
 /** The events of a watch, and its copy of the keys. */
 export type Watch = Events<WatchEvent> & { items: ReadonlyMap<string, Item> };
 
-/** The answer to a query, with the updates that have changed it. */
+/** The answer to a query, with the updates that have changed it. With `progress`, the answer is null. */
 export type Notification = {
   kind: "started" | "changed" | "too_old" | "progress";
   updates: { id: string; op: unknown }[];

@@ -3,7 +3,7 @@
 import { checkArray, checkText, invalid, isPlainObject } from "./arguments.js";
 import { toJson } from "./json.js";
 import type { Session } from "./session.js";
-import { decodeItem, type RawItem } from "./store.js";
+import { decodeItem, isSameItem, type RawItem } from "./store.js";
 import { closable, follow, type Message, type Selection } from "./subscription.js";
 import type { Contact, Item, Watch, WatchEvent, WatchSelection } from "./types.js";
 
@@ -14,8 +14,11 @@ interface Page {
   items?: RawItem[];
 }
 
-/** A watch of a prefix gets pages of changes. A watch of single keys gets all of them in each answer. */
-type WatchMessage = Message & (Page | { answer?: { items: RawItem[] } });
+/**
+ * A watch of a prefix gets pages of changes. A watch of single keys gets all of them in each answer, or no
+ * answer if only the cursor advances.
+ */
+type WatchMessage = Message & (Page | { answer: { items: RawItem[] } | null });
 
 export function startWatch(session: Session, what: WatchSelection, signal?: AbortSignal): Watch {
   const selection = selectionOf(what);
@@ -81,11 +84,13 @@ class Copy {
     const events: WatchEvent[] = [];
 
     for (const [key, item] of this.#staged) {
-      if (item?.version === this.items.get(key)?.version) continue;
+      const old = this.items.get(key);
+      if (item && old ? isSameItem(item, old) : !item && !old) continue;
 
       if (item) this.items.set(key, item);
       else this.items.delete(key);
-      events.push(item ? { kind: "changed", ...item } : { kind: "absent", key });
+      // The event has its own values, so that a consumer who sorts them does not change the copy.
+      events.push(item ? { kind: "changed", ...structuredClone(item) } : { kind: "absent", key });
     }
     this.#staged.clear();
 

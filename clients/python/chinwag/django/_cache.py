@@ -257,6 +257,8 @@ class Cache(BaseCache):
         try:
             reply = _across_sessions(lambda: finish(self.client._inner._query(query, False)))
             found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
+
+            # A placeholder can stand for all concurrent values of a key if other keys fill the answer.
             if len(keys) > 1 and any(isinstance(values[0], TooLarge) for values in found.values() if values):
                 raise Error("answer_too_large", "the answer lacks some values")
         except Error as error:

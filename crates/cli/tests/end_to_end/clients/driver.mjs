@@ -15,7 +15,10 @@ function connect({ urls, token, seconds }, session = "") {
 
 async function send(client, { update, query }) {
   try {
-    return update ? { id: (await client.update(update)).id } : { answer: await client.query(query) };
+    if (update) return { id: (await client.update(update)).id };
+    // As in the HTTP API, `next` stands beside the answer.
+    const { next, ...answer } = await client.query(query);
+    return { answer, next };
   } catch (error) {
     return { status: error.status, message: String(error), may_take_effect: error.mayTakeEffect };
   }

@@ -27,7 +27,9 @@ def send(client, order):
         if "update" in order:
             result = {"id": client.update(order["update"]).id}
         else:
-            result = {"answer": client.query(order["query"])}
+            # As in the HTTP API, `next` stands beside the answer.
+            answer = client.query(order["query"])
+            result = {"next": answer.pop("next", None), "answer": answer}
     except Error as error:
         result = {"status": error.status, "message": str(error), "may_take_effect": error.may_take_effect}
     except Exception as error:
