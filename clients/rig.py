@@ -5,6 +5,7 @@ made a client, lock or watch. It answers in any order with `{"id", "result"}` or
 """
 
 import asyncio
+import copy
 import itertools
 import json
 import os
@@ -35,6 +36,9 @@ LINE_MAX = 1 << 26
 #: The largest value of the cluster. It is small, so that a scenario exceeds the limit of a body cheaply.
 VALUE_BYTES_MAX = 128 << 10
 
+#: Stands for a placeholder, which each client represents in its own way.
+TOO_LARGE = "(too large)"
+
 numbers = itertools.count()
 
 
@@ -43,12 +47,13 @@ class Failure(Exception):
 
 
 @contextmanager
-def fails(*kinds):
+def fails(*kinds, saying=""):
     try:
         yield
     except Failure as failure:
         kind, message = failure.args
-        if kind not in kinds or ("OutcomeUnknown" in kind and "without effect" in message):
+        is_contradictory = "OutcomeUnknown" in kind and "without effect" in message
+        if kind not in kinds or saying not in message or is_contradictory:
             raise
     else:
         raise AssertionError(f"success in the place of {kinds}")
@@ -60,9 +65,21 @@ async def until(is_true):
 
 
 def plain(values):
-    """Returns texts and counters as the Python client does."""
-    tagged = (value if isinstance(value, dict) else {"text": value} for value in values)
-    return [int(value["counter"]) if "counter" in value else value["text"] for value in tagged]
+    """Returns texts and counters as the Python client does, and each placeholder as `TOO_LARGE`."""
+
+    def untagged(value):
+        if not isinstance(value, dict):
+            return value
+        if "too_large" in value or "size" in value:
+            return TOO_LARGE
+        return int(value["counter"]) if "counter" in value else value["text"]
+
+    return list(map(untagged, values))
+
+
+def copy_of(items):
+    """Returns the items of an answer in the form of the `items` of a watch."""
+    return {item["key"]: plain(item["values"]) for item in items}
 
 
 def single(value):
@@ -74,6 +91,8 @@ class Door:
 
     def __init__(self, stack, replica):
         self.state, self.requests = "dead", 0
+        #: If set, the door calls this function with each event of an HTTP watch.
+        self.on_event = None
         #: If set, the door awaits this function before it passes on a reply.
         self.before_reply = None
         #: If set, the door awaits this function with each whole HTTP update before it passes that on.
@@ -117,7 +136,8 @@ class Door:
             back_reader, back = await asyncio.open_connection(HOST, self._replica["api_port"])
             self._writers += [writer, back]
 
-            async def copy(source, target):
+            async def relay(source, target):
+                unfinished = b""
                 with suppress(OSError):
                     while (data := await source.read(1 << 16)) and writer not in self._stale:
                         paths = [path for path in self.responses if f" /v1/{path}".encode() in data]
@@ -134,12 +154,24 @@ class Door:
                                 data = await self._on_update(data, source, writer, back)
                             elif data.startswith(b"POST /v1/query") and self.before_query:
                                 await self.before_query(data)
+                            elif target is writer and self.on_event:
+                                unfinished = self._report_events(unfinished + data)
                             target.write(data)
                         elif self.state == "dead":
                             break
                 writer.close(), back.close()
 
-            await asyncio.gather(copy(reader, back), copy(back_reader, writer))
+            await asyncio.gather(relay(reader, back), relay(back_reader, writer))
+
+    def _report_events(self, stream):
+        """Passes the complete events in these bytes to `on_event`, and returns the remaining bytes."""
+        *events, unfinished = stream.split(b"\n\n")
+        for event in events:
+            if name := re.search(rb"(?m)^event: (.*)", event):
+                self.on_event({"kind": name[1].decode()})
+            elif data := re.search(rb"(?m)^data: (.*)", event):
+                self.on_event(json.loads(data[1]))
+        return unfinished
 
     async def _on_update(self, request, reader, front, back):
         """Takes the first bytes of an update, and returns those for the server."""
@@ -255,6 +287,9 @@ class Driver:
 class Object:
     """A client, lock or watch of Python or JavaScript. Each attribute is a call of the driver."""
 
+    #: The last answer that `next` has got from a subscription.
+    answer = None
+
     def __init__(self, driver, id):
         self._driver, self._id = driver, id
 
@@ -281,11 +316,22 @@ class Object:
     async def next(self):
         """Returns the keys in the next event of a watch, or `disconnected`."""
         event = await self._call("next")
+        self.answer = event.get("answer") or self.answer
         return [event["key"]] if "key" in event else ["disconnected"] * (event["kind"] == "disconnected")
 
 
 class Native(Object):
     """Rust and the command line, which return answers as they are."""
+
+    #: If set, `next` calls this function with each notification, because a door cannot read datagrams.
+    on_event = None
+
+    def _on_notification(self, event):
+        """Takes a notification in the JSON of the HTTP API, and returns what `next` returns for it."""
+        if self.on_event:
+            self.on_event(event)
+        self.answer = event.get("answer") or self.answer
+        return keys_in(event) if "cleared" in event else ["disconnected"] * (event["kind"] == "isolated")
 
     async def get(self, key):
         return single((await self.query({"get": key}))["answer"]["value"])
@@ -343,11 +389,11 @@ class Rust(Native):
         await self.update(op)
 
     async def next(self):
-        with suppress(Failure):
+        try:
             event = await self._call("next")
-            if event["kind"] != "isolated":
-                return keys_in(event["answer"]["changes"]) if event["answer"] else []
-        return ["disconnected"]
+        except Failure:
+            return ["disconnected"]
+        return self._on_notification(event | (event["answer"] or {}).get("changes", {}))
 
 
 class CommandLine(Native):
@@ -374,14 +420,20 @@ class CommandLine(Native):
         return output
 
     async def _ask(self, *args, **options):
+        """Returns the replies that a command prints: one for each page."""
         options |= {"session": self._session, "timeout_ms": 1000 * self._timeout}
-        return json.loads(await self._end(await self._start(*args, "--json", **options)))
+        output = await self._end(await self._start(*args, "--json", **options))
+        return [json.loads(line) for line in output.split("\n") if line]
 
     async def _write(self, name, *args, ttl=None, **options):
         await self._ask("update", WRITES[name][1], *args, **options, **({"ttl": f"{ttl}s"} if ttl else {}))
 
     async def query(self, query, fresh=False):
-        return await self._ask("query", json.dumps(query), *["--fresh"] * fresh)
+        [reply] = await self._ask("query", json.dumps(query), *["--fresh"] * fresh)
+        return reply
+
+    async def pages(self, query):
+        return [reply["answer"] for reply in await self._ask("query", json.dumps(query))]
 
     async def lock(self, key, **times):
         script = 'echo "$CHINWAG_FENCE"; printf "%s\\n" "$CHINWAG_GUARDS"; exec cat'
@@ -403,20 +455,27 @@ class CommandLine(Native):
         await self._end(self._process, errors={3: "ReleaseUnconfirmed"})
 
     async def watch(self, prefix):
+        return await self.subscribe({"changes": prefix})
+
+    async def subscribe(self, query):
         options = {"timeout_ms": 1000 * self._timeout, "stderr": asyncio.subprocess.STDOUT}
-        process = await self._start("watch", "changes", prefix, "--json", **options)
+        process = await self._start("watch", json.dumps(query), "--json", **options)
         return CommandLine(self._site, self.doors, self._timeout, process)
 
     async def next(self):
         line = (await self._process.stdout.readuntil()).decode()
         if not line.startswith("{"):
-            return ["disconnected"] * bool(re.search("interrupted|no contact", line))
-        page = json.loads(line)
-        for key in list(self._copy):
-            if key.startswith(tuple(page["cleared"])) or key in page["absent"]:
-                del self._copy[key]
-        self._copy |= {item["key"]: plain(item["values"]) for item in page["items"]}
-        return keys_in(page)
+            if "contact with a quorum" in line:
+                return self._on_notification({"kind": "isolated" if "no contact" in line else "connected"})
+            return ["disconnected"] * ("interrupted" in line)
+
+        event = json.loads(line)
+        if "cleared" in event:
+            for key in list(self._copy):
+                if key.startswith(tuple(event["cleared"])) or key in event["absent"]:
+                    del self._copy[key]
+            self._copy |= copy_of(event["items"])
+        return self._on_notification(event)
 
     async def items(self):
         return self._copy
@@ -432,10 +491,11 @@ class Site:
     def __init__(self, kind, program, driver):
         self.kind, self.program, self.is_cut = kind, program, False
         self._command, self._doors, self._owners = driver, {}, {}
-        self._replicas = [{"udp_port": free_port(), "api_port": free_port()} for _ in range(3)]
+        self._replicas = [{f"{use}_port": free_port() for use in ("udp", "api", "metrics")} for _ in range(3)]
 
     async def start(self, stack):
         self.stack, self.directory = stack, Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self._cluster_stack = stack
         self._http = await stack.enter_async_context(aiohttp.ClientSession())
         for number, replica in enumerate(self._replicas):
             replica["front"] = udp_socket(stack, partial(self._on_datagram, number))
@@ -447,22 +507,39 @@ class Site:
         for number, replica in enumerate(self._replicas):
             config = self.directory / f"rm{number}.toml"
             own = f"id = {number}\ndata_dir = 'rm{number}'\nlisten = '{HOST}:{replica['udp_port']}'"
-            config.write_text(f"{self.config.read_text()}[replica]\n{own}\napi = '{replica['api_port']}'")
-            start = partial(self.spawn, self._links[number], self.program, stderr=DEVNULL)
-            assert await (await start("init", "--config", config)).wait() == 0
-            await start("serve", "--config", config)
+            ports = f"api = '{replica['api_port']}'\nhttp_listen = '{replica['metrics_port']}'"
+            config.write_text(f"{self.config.read_text()}[replica]\n{own}\n{ports}")
+            assert await (await self._run_replica(number, "init")).wait() == 0
+            replica["process"] = await self._run_replica(number, "serve")
             # The replicas get their numbers in the order in which they join.
             await self.heal(number + 1)
-        if self.kind not in ("Rust", "command line"):
+        await self._start_driver()
+
+    async def with_kind(self, kind, driver):
+        """Returns a view of this cluster that makes another kind of client."""
+        view = copy.copy(self)
+        view.kind, view._command = kind, driver
+        await view._start_driver()
+        return view
+
+    async def _start_driver(self):
+        if self.kind not in (None, "Rust", "command line"):
             self._driver = Driver(await self.spawn([], *self._command))
 
-    async def spawn(self, doors, *command, **options):
-        """Starts a process that reaches the replicas through these doors."""
+    async def _run_replica(self, number, command):
+        words = [self.program, command, "--config", self.directory / f"rm{number}.toml"]
+        return await self.spawn(self._links[number], *words, stack=self._cluster_stack, stderr=DEVNULL)
+
+    async def spawn(self, doors, *command, stack=None, **options):
+        """Starts a process that reaches the replicas through these doors.
+
+        It ends with `stack`, or by default with the scenario.
+        """
         options |= {"stdin": PIPE, "stdout": PIPE, "limit": LINE_MAX}
         process = await asyncio.create_subprocess_exec(*command, **options)
         self._doors[process] = doors
 
-        @self.stack.push_async_callback
+        @(stack or self.stack).push_async_callback
         async def end():
             if process.returncode is None:
                 with suppress(ProcessLookupError):
@@ -495,6 +572,33 @@ class Site:
         async with self._http.post(url, json=body) as response:
             assert response.ok, await response.text()
             return await response.json()
+
+    async def fetch(self, replica, path, port="api_port"):
+        """Returns the text of a replica's response to `GET`."""
+        async with self._http.get(f"http://{HOST}:{self._replicas[replica][port]}/{path}") as response:
+            assert response.ok, await response.text()
+            return await response.text()
+
+    async def forget_updates(self, replica, key):
+        """Makes all cursors too old for a replica, by writes to `key` and a restart.
+
+        A restarted replica has only the updates since its last checkpoint. That takes a quarter of the bytes
+        after which a running replica drops updates.
+        """
+
+        async def checkpoints():
+            metrics = await self.fetch(replica, "metrics", port="metrics_port")
+            return re.findall(r"checkpoint_time_seconds_count\S* (\d+)", metrics)
+
+        before = await checkpoints()
+        while await checkpoints() == before:
+            await self.send(replica, "update", {"put": {"key": key, "value": "x" * 100_000}})
+
+        process = self._replicas[replica]["process"]
+        process.terminate()
+        await process.wait()
+        self._replicas[replica]["process"] = await self._run_replica(replica, "serve")
+        await self.heal()
 
     async def replay(self, replica, request):
         """Sends the bytes of an HTTP request to a replica, and returns the status."""
@@ -545,22 +649,34 @@ def free_port(unused=iter(random.sample(range(20_000, 30_000), 1000))):
 
 async def run(kind, driver, program, scenarios):
     """Runs the scenarios with one kind of client, and returns the result of each."""
+    if not scenarios:
+        return []
     async with AsyncExitStack() as stack:
         site = Site(kind, program, driver)
         await site.start(stack)
         return [await attempt(site, scenario) for scenario in scenarios]
 
 
-async def attempt(site, scenario):
+async def run_jointly(drivers, program, scenario):
+    """Runs a scenario once with all clients, on a cluster of its own, and returns the result."""
+    async with AsyncExitStack() as stack:
+        site = Site(None, program, None)
+        await site.start(stack)
+        views = [await site.with_kind(kind, driver) for kind, driver in drivers.items()]
+        return await attempt(site, scenario, views)
+
+
+async def attempt(site, scenario, *views):
     if site.kind in scenario.skipped:
         return "skipped"
     began = time.monotonic()
     try:
         async with AsyncExitStack() as site.stack, asyncio.timeout(SCENARIO_TIMEOUT):
-            await scenario(site, f"{scenario.__name__}/")
+            await scenario(site, f"{scenario.__name__}/", *views)
         return f"ok {time.monotonic() - began:.0f} s"
     except Exception:
-        print(f"{scenario.__name__} has failed with {site.kind}:\n{traceback.format_exc()}", flush=True)
+        clients = site.kind or "one of the clients"
+        print(f"{scenario.__name__} has failed with {clients}:\n{traceback.format_exc()}", flush=True)
         return "FAILED"
     finally:
         if site.is_cut:
@@ -579,9 +695,16 @@ async def main(scenarios, program, rust_driver, *words):
     parts = [word for word in words if word not in drivers] or [""]
     scenarios = [scenario for scenario in scenarios if any(part in scenario.__name__ for part in parts)]
     assert scenarios, f"no scenario has one of {parts} in its name"
-    columns = await asyncio.gather(*(run(kind, drivers[kind], program, scenarios) for kind in kinds))
+    separate = [scenario for scenario in scenarios if not scenario.is_joint]
+    joint = [scenario for scenario in scenarios if scenario.is_joint]
 
-    rows = [("", *kinds), *zip((scenario.__name__ for scenario in scenarios), *columns)]
+    columns = await asyncio.gather(*(run(kind, drivers[kind], program, separate) for kind in kinds))
+    for scenario in joint:
+        result = await run_jointly({kind: drivers[kind] for kind in kinds}, program, scenario)
+        for column in columns:
+            column.append(result)
+
+    rows = [("", *kinds), *zip((scenario.__name__ for scenario in separate + joint), *columns)]
     for name, *cells in rows:
         print(f"{name:56}", *(f"{cell:12}" for cell in cells))
     for scenario in scenarios:

@@ -5,10 +5,13 @@ A scenario gets a cluster and a key of its own, which also serves as a prefix.
 """
 
 import asyncio
+import itertools
 import json
 import sys
+import time
+from contextlib import contextmanager
 
-from rig import fails, is_checked, main, until
+from rig import TOO_LARGE, Native, copy_of, fails, is_checked, main, until
 
 SCENARIOS = []
 
@@ -16,12 +19,17 @@ SCENARIOS = []
 LONG = 600
 
 
-def scenario(rust=None, command_line=None):
-    """Adds a scenario. An argument is the reason why it cannot apply to this client."""
+def scenario(rust=None, command_line=None, is_joint=False):
+    """Adds a scenario. `rust` and `command_line` are the reasons why it cannot apply to these clients.
+
+    A joint scenario runs only once, with all clients on one cluster, because its data is expensive. Its third
+    argument has a view of the cluster for each kind of client.
+    """
 
     def add(function):
         reasons = {"Rust": rust, "command line": command_line}
         function.skipped = {kind: reason for kind, reason in reasons.items() if reason}
+        function.is_joint = is_joint
         SCENARIOS.append(function)
 
     return add
@@ -344,9 +352,18 @@ async def errors_of_servers_and_proxies_have_their_meaning(site, key):
             await user.get(key)
         assert await user.session() == kept
 
-    responses["watch"] = [(200, f"event: failed\ndata: {problem(500, 'service_failed')[1]}\n\n")]
-    with fails("Error"):
-        await reach(await client.watch(key=key), {key: [4]})
+    for selection in ({"key": key}, {"prefix": key}):
+        responses["watch"] = [(200, f"event: failed\ndata: {problem(500, 'service_failed')[1]}\n\n")]
+        with fails("Error"):
+            await reach(await client.watch(**selection), {key: [4]})
+
+
+@http_scenario
+async def watch_of_too_many_keys_recommends_a_prefix(site, key):
+    watch = await (await site.client(0)).watch(keys=[f"{key}{number}" for number in range(1000)])
+
+    with fails("Error", saying="watch a prefix"):
+        await watch.next()
 
 
 @http_scenario
@@ -982,6 +999,20 @@ async def watch_gets_no_renewals(site, key):
 
 
 @scenario()
+async def watch_follows_a_change_that_keeps_the_version(site, key):
+    client = await site.client(0)
+    await client.put(key, "ann", ttl=LONG)
+    only_ann = (await client.lookup(key))["context"]
+    await client.put(key, "bob", ttl=LONG, context="0")
+    watch = await (await site.client(0)).watch(prefix=key)
+    await reach(watch, {key: ["ann", "bob"]})
+
+    await client.put(key, "ann", ttl=LONG, context=only_ann)
+
+    await reach(watch, {key: ["bob", "ann"]})
+
+
+@scenario()
 async def watch_reports_a_lost_connection_and_continues_elsewhere(site, key):
     client, watcher = await site.client(2), await site.client(0, 1, timeout=4)
     await watcher.doors[1].become("dead")
@@ -1028,6 +1059,249 @@ async def watch_leaves_a_server_that_is_cut_off(site, key):
     await client.put(key, "after")
 
     await reach(watch, {key: ["after"]})
+
+
+# ---- a cluster in use ----
+
+#: The kinds of notification. Each watch of the next scenario must get all of them.
+KINDS = {"started", "changed", "too_old", "progress", "isolated", "connected"}
+
+#: The fields of notifications and pages in the description of the API. Before you add one here, make each
+#: client handle it, and let the next scenario meet it.
+FIELDS = {
+    "Notification": {"kind", "updates", "answer", "cursor"},
+    "PrefixEvent": {"cleared", "absent", "items", "cursor"},
+    "Answered": {"answer", "context", "next"},
+    "Entries": {"entries", "next"},
+    "service.Changes": {"cleared", "absent", "items"},
+    "service.Elements": {"values", "next", "total", "ttls_ms"},
+    "service.Item": {"key", "values", "version", "ttl_ms", "earlier_ttls_ms", "has_expiring_parts"},
+}
+
+#: The forms of the store's answers.
+ANSWERS = {"value", "values", "keys", "entries", "items", "elements", "changes"}
+
+#: Texts that together exceed an answer.
+TEXTS = {letter: letter * 100_000 for letter in "abcdef"}
+
+
+@contextmanager
+def waiting_for(describe):
+    """Explains a timeout of the scenario."""
+    try:
+        yield
+    except asyncio.CancelledError as timeout:
+        timeout.add_note(f"waiting for {describe()}")
+        raise
+
+
+class Follower:
+    """Reads a watch or a subscription, and notes the shapes of the notifications that it gets."""
+
+    def __init__(self, site, form, selection):
+        self.name, self.form, self.shapes = f"{site.kind}, {form}", form, set()
+        self._site, self._selection = site, selection
+        self._has_cursor = False
+
+    async def start(self, tasks):
+        client = await self._site.client(0, timeout=LONG)
+        self.door = client.doors[0]
+        self.door.on_event = self._on_event
+        if self.form == "subscribe":
+            self._watch = await client.subscribe({"read": self._selection})
+        else:
+            self._watch = await client.watch(**{self.form: self._selection})
+        self._watch.on_event = self._on_event
+        self.reader = tasks.create_task(self._read())
+
+    async def reach(self, items):
+        """Waits until the copy equals the watched part of these items."""
+
+        async def is_equal():
+            if self.form == "subscribe":
+                return self._watch.answer and copy_of(self._watch.answer["items"]) == expected
+            return await self._watch.items() == expected
+
+        expected = {key: values for key, values in items.items() if self._watches(key)}
+        with waiting_for(lambda: f"the copy of {self.name}"):
+            await until(is_equal)
+
+    def _watches(self, key):
+        if self.form == "prefix":
+            return key.startswith(self._selection)
+        return key in ([self._selection] if self.form == "key" else self._selection)
+
+    async def _read(self):
+        try:
+            while True:
+                await self._watch.next()
+        except Exception as error:
+            error.add_note(f"in the watch of {self.name}")
+            raise
+
+    def _on_event(self, event):
+        self.shapes.add(event.get("kind") or self._kind_of_page(event))
+        if "cursor" in event:
+            self._has_cursor = event["cursor"] is not None
+            if not self._has_cursor:
+                self.shapes.add("several pages")
+
+        items = (event.get("answer") or {}).get("items") or event.get("items", [])
+        if any(TOO_LARGE in values for values in copy_of(items).values()):
+            self.shapes.add("placeholder")
+
+    def _kind_of_page(self, page):
+        """Infers the kind, which the events of a prefix do not name."""
+        if self._selection in page["cleared"]:
+            return "too_old" if self._has_cursor else "started"
+        is_empty = not (page["cleared"] or page["absent"] or page["items"])
+        return "progress" if is_empty and self._has_cursor else "changed"
+
+
+@scenario(is_joint=True)
+async def every_shape_of_response_under_constant_writes(site, key, views):
+    await check_description(site)
+    watched = key + "watched/"
+    users = [f"{watched}users/{number:02}" for number in range(12)]
+    large, busy = watched + "large", watched + "busy"
+
+    followers = []
+    for view in views:
+        forms = {"prefix": watched, "subscribe": [large, busy]}
+        # Rust and the command line follow single keys only by a subscription.
+        if view.kind not in ("Rust", "command line"):
+            forms |= {"key": large, "keys": [large, busy, users[0], watched + "absent"]}
+        followers += [Follower(view, form, selection) for form, selection in forms.items()]
+
+    async def put(name, value, replica=0):
+        await site.send(replica, "update", {"put": {"key": name, "value": value}})
+
+    async def write():
+        await put(target, str(next(numbers)), replica=1)  # Unlike replica 0, this one stays up.
+
+    async def keep_writing():
+        while target:
+            await write()
+            await asyncio.sleep(0.05)  # This leaves the processor to the clients.
+
+    async def all_meet(shape, meanwhile=lambda: asyncio.sleep(0.1)):
+        def missing():
+            return [follower.name for follower in followers if shape not in follower.shapes]
+
+        with waiting_for(lambda: f"{shape} in {missing()}"):
+            while missing():
+                await meanwhile()
+
+    async def copies_equal_a_fresh_read():
+        items = {}
+        for name in [*users, large, busy]:
+            items |= copy_of((await site.send(0, "query", {"read": [name]}))["answer"]["items"])
+        for follower in followers:
+            await follower.reach(items)
+
+    async with asyncio.TaskGroup() as tasks:
+        target, numbers = key + "unwatched", itertools.count()
+        writer = tasks.create_task(keep_writing())
+        for user in users:
+            await put(user, "x" * 10_000)
+        for follower in followers:
+            await follower.start(tasks)
+        await all_meet("started")
+
+        for letter, text in TEXTS.items():
+            change = {"put": {"key": large, "value": text}}
+            await site.send(0, "update", {"with_context": {"context": "0", "changes": [change]}})
+            await site.send(0, "update", {"set_field": {"key": key + "map", "field": letter, "value": text}})
+            await put(f"{key}texts/{letter}", text)
+        await all_meet("placeholder")
+        await copies_equal_a_fresh_read()
+
+        for view in views:
+            client = await view.client(0)
+            await check_pages(client, watched + "users/", users, key + "map")
+            await check_reads_that_exceed_an_answer(client, large, [f"{key}texts/{one}" for one in TEXTS])
+            if not isinstance(client, Native):
+                await check_scan_of_a_growing_log(site, client, key + "log/")
+
+        # The watched keys are quiet now. Their cursors advance after about 1,000 other updates.
+        await all_meet("progress", meanwhile=lambda: asyncio.gather(*(write() for _ in range(32))))
+
+        site.cut()
+        await all_meet("isolated")
+        await site.heal()
+        await all_meet("connected")
+
+        # The watches miss a deletion and the end of the placeholder, and then reload while a key changes.
+        for follower in followers:
+            await follower.door.become("dead")
+        target = busy
+        await site.send(0, "update", {"delete": users[0]})
+        await put(large, "small")
+        await site.forget_updates(0, key + "ballast")
+        for follower in followers:
+            await follower.door.become("open")
+        await all_meet("too_old")
+
+        target = None
+        await writer
+        await put(busy, "last", replica=1)
+        await has(site, 0, busy, "last")
+        await copies_equal_a_fresh_read()
+        for follower in followers:
+            follower.reader.cancel()
+
+    for follower in followers:
+        pages = {"several pages"} if follower.form == "prefix" else set()
+        assert follower.shapes == KINDS | {"placeholder"} | pages, (follower.name, follower.shapes)
+
+
+async def check_description(site):
+    """Fails if the API has a kind of notification or a field of a page that the scenario does not know."""
+    schemas = json.loads(await site.fetch(0, "v1/openapi.json"))["components"]["schemas"]
+
+    assert {kind["title"] for kind in schemas["NotificationKind"]["oneOf"]} == KINDS
+    assert {name: set(schemas[name]["properties"]) for name in FIELDS} == FIELDS
+    answers = schemas["service.StoreAnswer"]["oneOf"]
+    assert {field for answer in answers for field in answer["properties"]} == ANSWERS
+
+
+async def check_pages(client, prefix, keys, map_key):
+    """Reads keys and a map that take several pages each."""
+    if isinstance(client, Native):
+        pages = await client.pages({"scan": {"prefix": prefix}})
+        assert len(pages) > 1 and [item["key"] for page in pages for item in page["items"]] == keys
+        pages = await client.pages({"elements": {"key": map_key}})
+        parts = [part["map"] for page in pages for part in page["elements"]["values"]]
+        assert parts == [{field: text} for field, text in TEXTS.items()]
+    else:
+        first = await client.query({"scan": {"prefix": prefix}})
+        assert first["next"] == first["items"][-1]["key"] != keys[-1]
+        assert [item["key"] for item in await client.scan(prefix)] == keys
+        assert await client.get_map(map_key) == TEXTS
+
+    assert await client.values(map_key) == [TOO_LARGE]
+
+
+async def check_reads_that_exceed_an_answer(client, concurrent, texts):
+    """Checks that concurrent values get a placeholder, and that a read of ordinary texts fails."""
+    assert await client.values(concurrent) == [TOO_LARGE, TEXTS["f"]]
+    with fails("Error", "Unavailable", saying="value_bytes_max"):
+        await client.query({"read": texts})
+
+    if not isinstance(client, Native):
+        for read in (client.get_set, client.get_map, client.get_list, client.get_counter):
+            with fails("Error", saying="read it with"):
+                await read(concurrent)
+
+
+async def check_scan_of_a_growing_log(site, client, prefix):
+    """Appends a key before each query, so that a scan which waits for an empty page never ends."""
+
+    async def append(_):
+        await site.send(0, "update", {"put": {"key": f"{prefix}{time.monotonic_ns():020}", "value": ""}})
+
+    client.doors[0].before_query = append
+    assert await client.scan(prefix)
 
 
 sys.exit(asyncio.run(main(SCENARIOS, *sys.argv[1:])))

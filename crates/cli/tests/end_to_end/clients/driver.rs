@@ -71,6 +71,16 @@ async fn call(users: &Users, order: &Value) -> Result<Value, Failure> {
             let (answer, context) = client.query_with_context(from_value(first)?).await?;
             json!({"answer": answer, "context": context.to_string()})
         }
+        ("pages", None) => {
+            let mut next: Option<StoreQuery> = Some(from_value(first)?);
+            let mut pages = Vec::new();
+            while let Some(query) = next {
+                let (answer, _) = client.query_with_context(query.clone()).await?;
+                next = query.next_page(&answer);
+                pages.push(answer);
+            }
+            json!(pages)
+        }
         ("lock", None) => {
             let ttl = seconds("ttl").ok_or("no ttl")?;
             let lease = Lease::acquire(config, client, text, ttl, seconds("wait")).await?;
@@ -89,12 +99,18 @@ async fn call(users: &Users, order: &Value) -> Result<Value, Failure> {
             client.subscribe(&StoreQuery::Changes(prefix), Since::Session(client.token()))?;
             Value::Null
         }
+        ("subscribe", None) => {
+            let query: StoreQuery = from_value(first)?;
+            client.subscribe(&query, Since::Session(client.token()))?;
+            Value::Null
+        }
         ("next", None) => {
             let news = client.next_notification().await?.ok_or("no subscription")?;
             if let Some(StoreAnswer::Changes(changes)) = news.answer.clone() {
                 changes.apply_to(&mut copy.borrow_mut());
             }
-            json!({"kind": news.kind, "answer": news.answer})
+            let cursor = news.cursor.is_complete().then(|| news.cursor.to_string());
+            json!({"kind": news.kind, "answer": news.answer, "cursor": cursor})
         }
         ("items", None) => json!(*copy.borrow()),
         (name, _) => return Err(format!("this object has no call {name}").into()),
