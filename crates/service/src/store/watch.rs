@@ -5,7 +5,7 @@
 //! A *renewal* rewrites an expiring value with the same content and time to live, as a heartbeat does. The
 //! store remembers recent renewals, so that subscribers need not be notified of them.
 
-use super::{Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, Version, abridged};
+use super::{Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreValue, Version, abridged};
 use chinwag_proto::{
     causal::RequestId,
     service::{Datum, Keys, Refresh, Service, StaleCopy},
@@ -42,6 +42,13 @@ impl Changes {
             copy.remove(key);
         }
         copy.extend(self.items.into_iter().map(|item| (item.key.clone(), item)));
+    }
+
+    /// Returns the size of the values that placeholders stand for, in bytes.
+    #[doc(hidden)]
+    pub fn omitted_bytes(&self) -> usize {
+        let values = self.items.iter().flat_map(|item| &item.values);
+        values.filter(|value| matches!(value, StoreValue::TooLarge(_))).map(StoreValue::bytes).sum()
     }
 }
 

@@ -7,7 +7,7 @@
 //! A local copy that does not fit into one message is sent in *pages*. The cursor's `last_key` then says
 //! where the next page begins.
 
-use super::local::SharedState;
+use super::{local::SharedState, pauses::SMALL_ANSWER_BYTES};
 use crate::{
     protocol::{ErasedAnswer, ErasedQuery, ErasedService, Feed},
     wire::{
@@ -20,6 +20,7 @@ use chinwag_proto::{
     node::Unseen,
     service::{Keys, Refresh, Service, ServicePanic, StaleCopy},
 };
+use chinwag_service::store::{Store, StoreAnswer};
 use std::{rc::Rc, sync::Arc};
 
 /// The work allowance of one builder, in answered queries. Further notifications wait for the next commit, so
@@ -46,6 +47,9 @@ pub(super) struct NotificationBuilder<'a> {
     answers: usize,
     /// The number of bytes that it has processed.
     work_bytes: usize,
+    /// The size of the answer that the last call of [`NotificationBuilder::due`] has built, in bytes. It
+    /// includes the parts that were not sent, because they have taken time as well.
+    pub built_bytes: usize,
     /// A cache of the updates after the most recently requested cursor, because most subscribers share a
     /// cursor.
     unseen_updates: Option<(Timestamp, Rc<UnseenUpdates>)>,
@@ -104,6 +108,7 @@ impl<'a> NotificationBuilder<'a> {
             value,
             answers: 0,
             work_bytes: 0,
+            built_bytes: 0,
             unseen_updates: None,
             panics: Vec::new(),
         }
@@ -117,6 +122,8 @@ impl<'a> NotificationBuilder<'a> {
     /// Returns what is due for a subscriber at the cursor `from`. A panic of the service or a failed disk
     /// read ends the subscription.
     pub fn due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
+        self.built_bytes = 0;
+
         // It is safe to continue after a panic, because the service only reads its value here, mostly in
         // `answer`.
         let find = || ServicePanic::catch("answer", query, || self.find_due(query, from));
@@ -180,6 +187,10 @@ impl<'a> NotificationBuilder<'a> {
 
         let last_key = point.last_key.as_deref();
         if let Some(due) = self.refresh(NotificationKind::Changed, query, &changed, last_key) {
+            // Many small values do not make a large one. A pause would only collect more of them for the next
+            // notification, and so lengthen the next pause.
+            let written = relevant.iter().map(|(_, size)| SMALL_ANSWER_BYTES.min(**size)).sum();
+            self.built_bytes = self.built_bytes.saturating_sub(written);
             return due;
         }
 
@@ -262,6 +273,11 @@ impl<'a> NotificationBuilder<'a> {
         self.answers += 1;
         self.work_bytes += bytes;
 
+        // The pages of a new copy follow each other without a pause, because each is sent only once.
+        if last_key.is_none() {
+            self.built_bytes = bytes + omitted_bytes(&answer).min(bytes_max);
+        }
+
         let point = ResumePoint { last_key, ..self.reached(0) };
         Some(self.notify(kind, Vec::new(), Some(answer), point, bytes))
     }
@@ -302,6 +318,7 @@ impl<'a> NotificationBuilder<'a> {
         let answer = self.value.answer(query);
         let bytes = encoded_bytes(&answer);
         self.work_bytes += bytes;
+        self.built_bytes = bytes;
 
         if NOTIFICATION_BYTES + bytes > self.codec.answer_bytes_max()
             && let Some(short) = ErasedService::shortened(&answer)
@@ -343,6 +360,15 @@ impl<'a> NotificationBuilder<'a> {
 
         self.unseen_updates = Some((seen_ts.clone(), Rc::clone(&unseen_updates)));
         unseen_updates
+    }
+}
+
+/// Returns the size of the values that the store has replaced by placeholders in the changes to a copy. It
+/// may have read them whole to find that they do not fit.
+fn omitted_bytes(answer: &ErasedAnswer) -> usize {
+    match answer.service().is::<Store>().then(|| answer.get::<Store>()) {
+        Some(StoreAnswer::Changes(changes)) => changes.omitted_bytes(),
+        _ => 0,
     }
 }
 

@@ -26,6 +26,7 @@ use std::{
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
+    time::Duration,
 };
 
 /// Maximum number of notifications that wait for one subscriber. Later updates are combined into one
@@ -86,6 +87,8 @@ pub(super) struct PendingSubscriber {
     pub query: ErasedQuery,
     pub from: Cursor,
     pub mailbox: Arc<Mailbox>,
+    /// The end of the pause that its query had when it arrived, if any.
+    pub paused_until: Option<Duration>,
 }
 
 impl SharedState {
@@ -165,7 +168,8 @@ impl SharedState {
     /// Asks the replica for the notifications after `from`, and returns their mailbox.
     fn register(&self, query: ErasedQuery, from: Cursor) -> Arc<Mailbox> {
         let mailbox = Arc::new(Mailbox::default());
-        let subscriber = PendingSubscriber { query, from, mailbox: Arc::clone(&mailbox) };
+        let subscriber =
+            PendingSubscriber { query, from, mailbox: Arc::clone(&mailbox), paused_until: None };
         match self.arrived().as_mut() {
             Some(arrived) => arrived.push(subscriber),
             None => mailbox.close(),

@@ -15,10 +15,12 @@
 //! - `polls.rs` serves subscribers in other processes by long polling: it *holds* each poll until there is
 //!   news.
 //! - `builder.rs` builds the notifications, and limits the work for them in each call of `Host::commit`.
+//! - `pauses.rs` makes subscribers wait after a large answer.
 //! - `schedule.rs` finds the subscribers that an update can affect.
 
 mod builder;
 mod local;
+mod pauses;
 mod polls;
 mod schedule;
 
@@ -31,11 +33,12 @@ use super::{
 };
 use crate::{
     protocol::{DurableState, Event, Feed, ProcessedRecord},
-    wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll},
+    wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll, ResumePoint},
 };
 use builder::{Due, NotificationBuilder};
 use chinwag_proto::{Rules, causal::Timestamp, membership::Gap, service::ServicePanic};
 use local::{Mailbox, PendingSubscriber, SharedState};
+use pauses::{Pauses, Recipient};
 use polls::Polls;
 use schedule::{Prefix, Schedule, WaitState, changed_keys};
 use std::{
@@ -83,9 +86,12 @@ pub(super) struct Subscribers {
     pending: VecDeque<PendingSubscriber>,
     /// The subscribers in other processes.
     polls: Polls,
+    pauses: Pauses,
+    /// The earliest time at which the pause of a subscriber in `pending` ends.
+    pending_pause_end: Option<Duration>,
     /// The panics of the service since [`Subscribers::release`].
     panics: Vec<ServicePanic>,
-    /// Whether the last call of [`Subscribers::publish`] has left notifications that are due.
+    /// Whether the last call of [`Subscribers::publish`] has left notifications that are due, or new pauses.
     has_backlog: bool,
     /// The value timestamp and the list of gaps from [`Subscribers::on_gap`], until they are passed to the
     /// feed.
@@ -134,6 +140,8 @@ impl Subscribers {
             progress_budget_spent: 0,
             pending: VecDeque::new(),
             polls: Polls::new(),
+            pauses: Pauses::default(),
+            pending_pause_end: None,
             panics: Vec::new(),
             has_backlog: false,
             after_gap: None,
@@ -209,11 +217,16 @@ impl Subscribers {
 
     /// Returns when to call [`Subscribers::publish`] again.
     pub fn deadline(&self, now: Duration) -> Option<Duration> {
-        if self.has_backlog { Some(now) } else { self.polls.deadline(now) }
+        if self.has_backlog {
+            return Some(now);
+        }
+        let all = [self.polls.deadline(now), self.groups.first_pause_end(), self.pending_pause_end];
+        all.into_iter().flatten().min()
     }
 
     /// Adds the processed records to the feed, because they are durable now, and sends notifications.
     pub fn publish(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &ErasedService) {
+        self.pauses.restart_new(now);
         self.extend_feed(rules);
         self.evict_old_updates(now, rules);
         if let Some((value_ts, gaps)) = self.after_gap.take() {
@@ -223,18 +236,23 @@ impl Subscribers {
         }
 
         let mut builder = NotificationBuilder::new(&self.feed, &self.shared, rules, codec, value);
-        self.polls.reply(now, self.shared.is_isolated(), &mut builder);
+        self.polls.reply(now, self.shared.is_isolated(), &mut self.pauses, &mut builder);
         self.panics.append(&mut builder.panics);
 
-        self.pending.extend(self.shared.take_arrived());
+        for mut subscriber in self.shared.take_arrived() {
+            subscriber.paused_until = self.pause_end(&subscriber, now);
+            self.pending.push_back(subscriber);
+        }
         if self.shared.must_sweep() {
             self.sweep();
         }
 
         self.schedule_progress();
-        self.serve_groups(rules, codec, value);
+        self.groups.end_pauses(now, self.feed.reached());
+        self.serve_groups(now, rules, codec, value);
         self.has_backlog = self.groups.has_queued();
-        self.serve_pending(rules, codec, value);
+        self.serve_pending(now, rules, codec, value);
+        self.has_backlog |= self.pauses.has_new();
     }
 
     /// Releases the replies to polls, and reports the panics of the service.
@@ -313,11 +331,17 @@ impl Subscribers {
     }
 
     /// Notifies the queued groups, until the work allowance for this commit is used up.
-    fn serve_groups(&mut self, rules: &Rules, codec: Codec, value: &ErasedService) {
+    fn serve_groups(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &ErasedService) {
         let mut builder = NotificationBuilder::new(&self.feed, &self.shared, rules, codec, value);
         while self.groups.has_queued() && !builder.must_pause() {
             self.groups.serve_next(|group, from| {
+                let recipient = Recipient::Group(Arc::clone(&group.encoded_query));
+                if let Some(end) = self.pauses.end(&recipient, now) {
+                    return Some(WaitState::Paused(end));
+                }
+
                 let state = group.notify(from, &mut builder, &self.shared, self.applied);
+                self.pauses.on_answer(recipient, builder.built_bytes, now);
                 if group.mailboxes.is_empty() {
                     self.group_ids.remove(&group.encoded_query);
                     return None;
@@ -331,8 +355,9 @@ impl Subscribers {
 
     /// Sends new subscribers their first notification, and adds them to their groups. They have their own
     /// allowance of work, because busy groups would starve them.
-    fn serve_pending(&mut self, rules: &Rules, codec: Codec, value: &ErasedService) {
+    fn serve_pending(&mut self, now: Duration, rules: &Rules, codec: Codec, value: &ErasedService) {
         let mut builder = NotificationBuilder::new(&self.feed, &self.shared, rules, codec, value);
+        self.pending_pause_end = None;
         for _ in 0..self.pending.len() {
             if builder.must_pause() {
                 self.has_backlog = true;
@@ -343,6 +368,12 @@ impl Subscribers {
             else {
                 continue;
             };
+
+            if let Some(end) = subscriber.paused_until.filter(|end| now < *end) {
+                self.pending_pause_end = Some(self.pending_pause_end.unwrap_or(end).min(end));
+                self.pending.push_back(subscriber);
+                continue;
+            }
 
             let point = match builder.due(&subscriber.query, &subscriber.from) {
                 Due::Wait => {
@@ -368,6 +399,8 @@ impl Subscribers {
             let PendingSubscriber { query, mailbox, .. } = subscriber;
             // Encoding cannot fail here, because `subscribe` has already checked the query.
             let encoded: Arc<[u8]> = query.encode().unwrap_or_default().into();
+            self.pauses.on_answer(Recipient::Group(Arc::clone(&encoded)), builder.built_bytes, now);
+
             let id = *self.group_ids.entry(Arc::clone(&encoded)).or_insert_with(|| {
                 self.last_group_id += 1;
                 let prefix = Prefix::from_query(&query, &mut self.panics);
@@ -390,6 +423,16 @@ impl Subscribers {
         }
 
         self.panics.append(&mut builder.panics);
+    }
+
+    /// Returns until when a subscriber that resumes from a cursor waits for the present pause of its query.
+    /// It ignores later pauses, because a busy group begins them without a gap, and the subscriber would
+    /// starve.
+    fn pause_end(&self, subscriber: &PendingSubscriber, now: Duration) -> Option<Duration> {
+        let Cursor::ResumePoint(ResumePoint { last_key: None, .. }) = subscriber.from else {
+            return None;
+        };
+        self.pauses.end(&Recipient::Group(subscriber.query.encode().ok()?.into()), now)
     }
 
     /// Removes the subscribers that have left.
@@ -492,6 +535,8 @@ mod tests {
     thread_local! {
         /// The number of calls of `concerns` and `answer`.
         pub(super) static CALLS: Cell<usize> = const { Cell::new(0) };
+        /// The size of every answer.
+        pub(super) static ANSWER_BYTES: Cell<usize> = const { Cell::new(0) };
     }
 
     /// The service panics when it is asked for this key or prefix.
@@ -504,12 +549,17 @@ mod tests {
     impl chinwag_proto::service::Service for Counted {
         type Op = StoreOp;
         type Query = String;
-        type Answer = ();
+        type Answer = String;
 
         fn apply(&mut self, _: AppliedUpdate<'_, StoreOp>) {}
 
-        fn answer(&self, _: &String) {
+        fn answer(&self, _: &String) -> String {
             CALLS.set(CALLS.get() + 1);
+            "v".repeat(ANSWER_BYTES.get())
+        }
+
+        fn shortened(_: &String) -> Option<String> {
+            Some(String::new())
         }
 
         fn concerns(op: &StoreOp, prefix: &String) -> Option<bool> {
@@ -561,6 +611,12 @@ mod tests {
                     .service
                     .scope(|| self.subscribers.publish(self.now, &STANDARD, self.codec, &value));
             }
+        }
+
+        /// Lets the time pass until the subscribers' deadline.
+        pub fn wait(&mut self) {
+            self.now = self.subscribers.deadline(self.now).expect("a subscriber waits");
+            self.publish();
         }
 
         fn subscribe(&mut self, key: impl ToString) -> Subscription {
@@ -622,6 +678,104 @@ mod tests {
         assert!(read(&mut slow[0]).is_empty());
         replica.publish();
         assert_eq!(read(&mut slow[0]), [1, 11]);
+    }
+
+    /// The replica sends only a placeholder for the last size.
+    #[test]
+    fn large_answer_delays_the_next_in_proportion() {
+        for (bytes, pause_ms) in [(100_000, 40), (1_000_000, 400), (5_000_000, 2_000)] {
+            let mut replica = TestReplica::new();
+            ANSWER_BYTES.set(bytes);
+            let mut large = replica.subscribe(0);
+
+            for updates in [[1, 2], [3, 4]] {
+                let start = replica.now;
+                replica.put(0, 1);
+                replica.put(0, 1);
+                assert!(read(&mut large).is_empty());
+                replica.wait();
+
+                assert_eq!((replica.now - start).as_millis(), pause_ms);
+                assert_eq!(read(&mut large), updates);
+            }
+        }
+    }
+
+    #[test]
+    fn pause_begins_after_the_answer_is_built() {
+        let mut replica = TestReplica::new();
+        ANSWER_BYTES.set(1_000_000);
+        let query = ErasedQuery::new::<Counted>("0".into());
+        let _large = replica.local.subscribe(query, Since::Now).unwrap();
+        let value = ErasedService::new::<Counted>(Counted);
+        let TestReplica { subscribers, codec, now, .. } = &mut replica;
+        codec.service.scope(|| subscribers.publish(*now, &STANDARD, *codec, &value));
+        assert_eq!(subscribers.deadline(*now), Some(*now));
+
+        replica.now = Duration::from_secs(1);
+        replica.put(0, 1);
+        replica.wait();
+
+        assert_eq!(replica.now.as_millis(), 1_400);
+    }
+
+    #[test]
+    fn small_answers_pass_a_paused_subscriber() {
+        let mut replica = TestReplica::new();
+        ANSWER_BYTES.set(1_000_000);
+        let _large = replica.subscribe("");
+        ANSWER_BYTES.set(60_000);
+        let mut small = replica.subscribe(0);
+
+        replica.put(0, 1);
+        replica.put(0, 1);
+
+        assert_eq!(read(&mut small), [1, 2]);
+    }
+
+    #[test]
+    fn large_answers_of_different_queries_share_the_time() {
+        let mut replica = TestReplica::new();
+        ANSWER_BYTES.set(1_000_000);
+        let _all = [0, 1, 2].map(|key| replica.subscribe(key));
+
+        replica.put(2, 1);
+        replica.wait();
+
+        assert_eq!(replica.now.as_millis(), 3 * 400);
+    }
+
+    #[test]
+    fn resumed_subscriber_waits_for_one_pause() {
+        let mut replica = TestReplica::new();
+        ANSWER_BYTES.set(1_000_000);
+        let query = ErasedQuery::new::<Counted>("0".into());
+        let mut first = replica.local.subscribe(query.clone(), Since::Now).unwrap();
+        replica.publish();
+        let since = Since::Cursor(first.try_next().unwrap().cursor.clone());
+
+        let mut resumed = replica.local.subscribe(query, since).unwrap();
+        replica.put(0, 1);
+        let early = read(&mut resumed);
+        replica.wait();
+
+        assert_eq!([early, read(&mut resumed), read(&mut first)], [vec![], vec![1], vec![1]]);
+    }
+
+    #[test]
+    fn newcomer_to_a_paused_group_gets_no_duplicate() {
+        let mut replica = TestReplica::new();
+        ANSWER_BYTES.set(1_000_000);
+        let mut first = replica.subscribe(0);
+        replica.put(0, 1);
+
+        let mut second = replica.subscribe(0);
+        replica.put(0, 1);
+        while replica.subscribers.deadline(replica.now).is_some() {
+            replica.wait();
+        }
+
+        assert_eq!([read(&mut first), read(&mut second)], [vec![1, 2], vec![2]]);
     }
 
     fn kinds(subscription: &mut Subscription) -> Vec<NotificationKind> {

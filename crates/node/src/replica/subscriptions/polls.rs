@@ -8,6 +8,7 @@
 
 use super::{
     builder::{Due, NotificationBuilder},
+    pauses::{Pauses, Recipient},
     schedule::{Prefix, Schedule, WaitState},
 };
 use crate::{
@@ -173,6 +174,7 @@ impl Polls {
         &mut self,
         now: Duration,
         is_isolated: bool,
+        pauses: &mut Pauses,
         builder: &mut NotificationBuilder<'_>,
     ) {
         if self.is_empty() {
@@ -180,14 +182,34 @@ impl Polls {
         }
 
         self.wake_expired(now, builder.feed.reached());
+        self.held.end_pauses(now, builder.feed.reached());
         let limit = builder.codec.answer_bytes_max() - REPLY_OVERHEAD;
         let result = if is_isolated { PollResult::ServedInIsolation } else { PollResult::Served };
 
         while self.held.has_queued() && !builder.must_pause() {
             self.held.serve_next(|held, from| {
-                let reply = match builder.due(&held.query, from) {
+                let recipient = Recipient::Client(held.id.client);
+                let may_hold = now.max(self.released_until) < held.deadline;
+
+                let due = match (pauses.end(&recipient, now), &*from) {
+                    (Some(end), Cursor::ResumePoint(point)) if point.last_key.is_none() => {
+                        if may_hold {
+                            return Some(WaitState::Paused(end));
+                        }
+                        // Without a reply, the subscriber would take this replica for failed. It gets its own
+                        // cursor back, and polls again.
+                        Due::Nothing(point.clone())
+                    }
+                    _ => {
+                        let due = builder.due(&held.query, from);
+                        pauses.on_answer(recipient, builder.built_bytes, now);
+                        due
+                    }
+                };
+
+                let reply = match due {
                     Due::Wait if now < held.deadline => return Some(WaitState::Ahead),
-                    Due::Nothing(point) if now.max(self.released_until) < held.deadline => {
+                    Due::Nothing(point) if may_hold => {
                         *from = Cursor::ResumePoint(point);
                         return Some(WaitState::Idle);
                     }
@@ -257,7 +279,7 @@ mod tests {
     use super::*;
     use crate::{
         protocol::{Change, ServiceVTable, empty_replica},
-        replica::subscriptions::tests::{CALLS, Counted, TestReplica as Harness},
+        replica::subscriptions::tests::{ANSWER_BYTES, CALLS, Counted, TestReplica as Harness},
     };
     use chinwag_proto::{
         Sender,
@@ -342,6 +364,28 @@ mod tests {
 
         assert_eq!(CALLS.get(), 2, "one call of `concerns` and one of `answer`");
         assert_eq!(replies(&mut replica), [(150, NotificationKind::Changed)]);
+    }
+
+    #[test]
+    fn poll_after_a_large_answer_waits_without_losing_updates() {
+        let mut replica = Harness::new();
+        ANSWER_BYTES.set(3_000_000);
+        poll(&mut replica, 7, 0);
+        replica.put(7, 1);
+        replica.put(7, 1);
+        replies(&mut replica);
+
+        let mut kinds = Vec::new();
+        while !kinds.contains(&NotificationKind::Changed) {
+            poll(&mut replica, 7, 1);
+            while replica.subscribers.polls.replies.is_empty() {
+                replica.wait();
+            }
+            kinds.push(replies(&mut replica)[0].1);
+        }
+
+        assert_eq!(kinds[0], NotificationKind::Progress, "the poll expires during the pause");
+        assert_eq!(replica.now.as_millis() / 100, 12);
     }
 
     #[test]

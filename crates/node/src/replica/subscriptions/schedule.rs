@@ -17,6 +17,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
     ops::Bound,
+    time::Duration,
 };
 
 /// Longer prefixes are truncated to this number of bytes, because an update needs one lookup for each
@@ -32,6 +33,8 @@ pub(super) struct Schedule<Id, T> {
     idle: PrefixIndex<Id>,
     /// Exactly the subscribers in [`WaitState::Ahead`].
     ahead: BTreeSet<Id>,
+    /// Exactly the subscribers in [`WaitState::Paused`], each with the end of its pause.
+    paused: BTreeSet<(Duration, Id)>,
 }
 
 /// The event for which a subscriber waits.
@@ -44,6 +47,8 @@ pub(super) enum WaitState {
     Idle,
     /// The subscriber waits for any record, because it has seen updates that this replica lacks.
     Ahead,
+    /// The subscriber waits until this time, because its last answer was large. A notification may be due.
+    Paused(Duration),
 }
 
 /// The common prefix of all keys that a query reads.
@@ -99,9 +104,9 @@ pub(super) fn changed_keys<'a>(
 
 impl<Id: Copy + Ord, T> Schedule<Id, T> {
     pub fn new() -> Self {
-        let (entries, queue, ahead) = Default::default();
+        let (entries, queue, ahead, paused) = Default::default();
         let idle = PrefixIndex { ids: BTreeMap::new(), lengths: BTreeMap::new() };
-        Self { entries, queue, idle, ahead }
+        Self { entries, queue, idle, ahead, paused }
     }
 
     pub fn len(&self) -> usize {
@@ -117,14 +122,20 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
         !self.queue.is_empty()
     }
 
+    /// Returns when the first pause ends.
+    pub fn first_pause_end(&self) -> Option<Duration> {
+        self.paused.first().map(|(end, _)| *end)
+    }
+
     pub fn get(&self, id: Id) -> Option<&T> {
         self.entries.get(&id).map(|entry| &entry.subscriber)
     }
 
-    /// Returns a subscriber, and its cursor if it is queued.
+    /// Returns a subscriber, and its cursor if a notification may be due.
     pub fn get_mut(&mut self, id: Id) -> Option<(&mut T, Option<&mut Cursor>)> {
         let Entry { subscriber, from, state, .. } = self.entries.get_mut(&id)?;
-        Some((subscriber, (*state == WaitState::Queued).then_some(from)))
+        let may_be_due = matches!(state, WaitState::Queued | WaitState::Paused(_));
+        Some((subscriber, may_be_due.then_some(from)))
     }
 
     /// Returns the subscriber with the next higher identifier, or else the first one.
@@ -142,6 +153,7 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
                 WaitState::Queued => return,
                 WaitState::Idle => self.idle.remove(&earlier.prefix.0, id),
                 WaitState::Ahead => _ = self.ahead.remove(&id),
+                WaitState::Paused(end) => _ = self.paused.remove(&(end, id)),
             }
         }
         self.queue.push_back(id);
@@ -175,7 +187,8 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
 
     /// Queues all subscribers. `reached` is the end of the feed before the change that can concern them.
     pub fn wake_all(&mut self, reached: &Timestamp) {
-        for id in self.idle.take_all().chain(mem::take(&mut self.ahead)) {
+        let paused = mem::take(&mut self.paused).into_iter().map(|(_, id)| id);
+        for id in self.idle.take_all().chain(mem::take(&mut self.ahead)).chain(paused) {
             self.push(id, reached);
         }
     }
@@ -187,8 +200,18 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
             WaitState::Queued => return,
             WaitState::Idle => self.idle.remove(&entry.prefix.0, id),
             WaitState::Ahead => _ = self.ahead.remove(&id),
+            WaitState::Paused(end) => _ = self.paused.remove(&(end, id)),
         }
         self.push(id, reached);
+    }
+
+    /// Queues the subscribers whose pause has ended. `reached` is the end of the feed.
+    pub fn end_pauses(&mut self, now: Duration, reached: &Timestamp) {
+        while let Some(&(end, id)) = self.paused.first()
+            && end <= now
+        {
+            self.wake(id, reached);
+        }
     }
 
     /// Serves the first queued subscriber, if there is one. `serve` returns the subscriber's next state, or
@@ -206,6 +229,7 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
             WaitState::Queued => self.queue.push_back(id),
             WaitState::Idle => self.idle.insert(&entry.prefix.0, id),
             WaitState::Ahead => _ = self.ahead.insert(id),
+            WaitState::Paused(end) => _ = self.paused.insert((end, id)),
         }
     }
 
@@ -221,9 +245,10 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
 
         self.queue.retain(|id| self.entries.contains_key(id));
         self.ahead.retain(|id| self.entries.contains_key(id));
+        self.paused.retain(|(_, id)| self.entries.contains_key(id));
     }
 
-    /// Queues a subscriber that the caller has taken from `idle` or `ahead`.
+    /// Queues a subscriber that the caller has taken from `idle`, `ahead` or `paused`.
     fn push(&mut self, id: Id, reached: &Timestamp) {
         let entry = self.entries.get_mut(&id).expect("a waiting subscriber has an entry");
         if entry.state == WaitState::Idle
