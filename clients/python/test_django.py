@@ -25,7 +25,7 @@ from django.core.cache import cache, caches
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import call_command
 from django.http import HttpResponse, JsonResponse
-from django.test import SimpleTestCase, TestCase, override_settings
+from django.test import RequestFactory, SimpleTestCase, TestCase, override_settings
 from django.urls import path
 
 TESTS, PROGRAM, DIRECTORY, HERE, THERE, *NAMES = sys.argv[1:]
@@ -301,6 +301,36 @@ class SessionTests(SimpleTestCase):
                 visits = [self.visit(cookie, page="2") for cookie in (flushed, cycled)]
 
         self.assertEqual([(name, self.visit(cookie)[0]) for name, cookie in visits], [("Ann", "nobody")] * 2)
+
+    def test_session_is_ended_by_its_key_at_a_site_that_lacks_it(self):
+        def delete_after_a_read(session):
+            session.get("name")
+            session.delete()
+
+        endings = [SessionStore.flush, SessionStore.clear, SessionStore.cycle_key, delete_after_a_read]
+        with partition():
+            cookies = [self.visit(name="Ann")[1] for _ in [*endings, "untouched"]]
+            with there():
+                for end, cookie in zip(endings, cookies, strict=False):
+                    end(SessionStore(cookie.split(":")[0]))
+                SessionStore(cookies[-1].split(":")[0]).save()
+
+        self.assertEqual([self.visit(cookie)[0] for cookie in cookies], ["nobody"] * 4 + ["Ann"])
+
+    def test_session_that_is_opened_again_keeps_its_token(self):
+        def reopen(request):
+            request.session = SessionStore(request.session.session_key)
+            return name(request)
+
+        both = {"BACKEND": BACKEND, "LOCATION": [THERE, HERE]}
+        with partition():
+            _, cookie = self.visit(name="Ann")
+            with override_settings(CACHES={"default": both}):
+                response = SessionMiddleware(reopen)(
+                    RequestFactory().get("/", HTTP_COOKIE=f"sessionid={cookie}")
+                )
+
+        self.assertEqual(response.content, b"Ann")
 
     def test_save_of_the_cookie_wins_over_an_older_revision(self):
         _, first = self.visit(name="first")
