@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 import traceback
-from asyncio.subprocess import DEVNULL, PIPE
+from asyncio.subprocess import PIPE
 from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from functools import partial
 from pathlib import Path
@@ -528,7 +528,8 @@ class Site:
 
     async def _run_replica(self, number, command):
         words = [self.program, command, "--config", self.directory / f"rm{number}.toml"]
-        return await self.spawn(self._links[number], *words, stack=self._cluster_stack, stderr=DEVNULL)
+        with open(self.directory / f"rm{number}.log", "ab") as log:
+            return await self.spawn(self._links[number], *words, stack=self._cluster_stack, stderr=log)
 
     async def spawn(self, doors, *command, stack=None, **options):
         """Starts a process that reaches the replicas through these doors.
@@ -627,9 +628,14 @@ class Site:
         self.is_cut = False
         for door in itertools.chain(*self._links):
             door.state = "open"
-        async with asyncio.timeout(SCENARIO_TIMEOUT):
-            for replica in range(replicas):
-                await until(partial(has_quorum, replica))
+        try:
+            async with asyncio.timeout(SCENARIO_TIMEOUT):
+                for replica in range(replicas):
+                    await until(partial(has_quorum, replica))
+        except TimeoutError as error:
+            for log in sorted(self.directory.glob("rm*.log")):
+                error.add_note(f"The end of {log.name}:\n{log.read_text()[-3000:]}")
+            raise
 
     async def _on_datagram(self, replica, data, sender):
         process = self._owners.get(sender)
