@@ -40,6 +40,10 @@ const UNREAD_BYTES_MAX: usize = 16 << 20;
 /// The replica *sweeps* (removes the subscribers that have left) only when more than this many have left.
 const DEPARTED_MAX: usize = 256;
 
+/// A subscriber that leaves counts once more for each this many bytes of its encoded query. The replica keeps
+/// that query until the next sweep, although no quota of the HTTP API covers it any longer.
+const DEPARTED_QUERY_BYTES: usize = 128;
+
 /// Accepts subscribers inside the process of a replica.
 #[derive(Clone)]
 pub struct Subscriptions {
@@ -69,7 +73,8 @@ pub(super) struct SharedState {
     unread: Mutex<Unread>,
     /// The number of open subscriptions.
     count: AtomicUsize,
-    /// The number of departed subscribers that the replica has not removed yet.
+    /// The number of departed subscribers that the replica has not removed yet. Those with large queries
+    /// count several times.
     departed: AtomicUsize,
     /// Whether the replica lacks contact with a quorum.
     is_isolated: AtomicBool,
@@ -177,12 +182,14 @@ impl SharedState {
         mailbox
     }
 
-    fn deregister(&self, mailbox: &Mailbox) {
+    fn deregister(&self, mailbox: &Mailbox, query: &ErasedQuery) {
+        let weight = 1 + query.size().unwrap_or(0) / DEPARTED_QUERY_BYTES;
+
         let mut inner = mailbox.lock();
         inner.is_closed = true;
         inner.entries.clear();
         inner.waker = None;
-        self.departed.fetch_add(1, Ordering::Relaxed);
+        self.departed.fetch_add(weight, Ordering::Relaxed);
     }
 }
 
@@ -276,7 +283,7 @@ impl Subscription {
 
             // This notification was dropped. Delivering later ones would skip updates, so the subscriber
             // registers again with an empty mailbox.
-            self.source.shared.deregister(&self.mailbox);
+            self.source.shared.deregister(&self.mailbox, &self.query);
             self.mailbox = self.source.register(self.query.clone(), Arc::unwrap_or_clone(from));
         }
     }
@@ -284,7 +291,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        self.source.shared.deregister(&self.mailbox);
+        self.source.shared.deregister(&self.mailbox, &self.query);
         self.source.shared.count.fetch_sub(1, Ordering::Relaxed);
     }
 }

@@ -521,6 +521,7 @@ mod tests {
         replica::fixtures::total,
         wire::{Claim, ClusterId, NotificationKind, SessionToken, Since},
     };
+    use chinwag_proto::service::{Refresh, StaleCopy};
     use chinwag_proto::{
         Refusal,
         causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
@@ -539,6 +540,9 @@ mod tests {
         pub(super) static ANSWER_BYTES: Cell<usize> = const { Cell::new(0) };
     }
 
+    /// The copy of this prefix never gets beyond its first page.
+    const STALLED: &str = "stalled";
+
     /// The service panics when it is asked for this key or prefix.
     const PANICS: &str = "666";
 
@@ -556,6 +560,11 @@ mod tests {
         fn answer(&self, _: &String) -> String {
             CALLS.set(CALLS.get() + 1);
             "v".repeat(ANSWER_BYTES.get())
+        }
+
+        fn refresh(&self, query: &String, _: StaleCopy<'_>) -> Option<Refresh<String>> {
+            let page = || Refresh { answer: self.answer(query), last_key: Some(query.clone()) };
+            (query == STALLED).then(page)
         }
 
         fn shortened(_: &String) -> Option<String> {
@@ -717,6 +726,19 @@ mod tests {
         replica.wait();
 
         assert_eq!(replica.now.as_millis(), 1_400);
+    }
+
+    #[test]
+    fn pages_without_progress_pause() {
+        let mut replica = TestReplica::new();
+        ANSWER_BYTES.set(1_000_000);
+        let mut stalled = replica.subscribe(STALLED);
+        kinds(&mut stalled);
+
+        replica.put(STALLED, 1);
+
+        assert_eq!(kinds(&mut stalled), []);
+        assert_eq!(replica.subscribers.deadline(replica.now).map(|end| end.as_millis()), Some(400));
     }
 
     #[test]
@@ -920,5 +942,15 @@ mod tests {
 
         assert_eq!(read(&mut again), [1]);
         assert_eq!([replica.subscribers.groups.len(), replica.subscribers.group_ids.len()], [1, 1]);
+    }
+
+    #[test]
+    fn large_query_is_freed_when_its_subscriber_leaves() {
+        let replica = TestReplica::new();
+        let query = ErasedQuery::new::<Counted>("0".repeat(40_000));
+
+        drop(replica.local.subscribe(query, Since::Now).unwrap());
+
+        assert!(replica.local.shared.must_sweep());
     }
 }
