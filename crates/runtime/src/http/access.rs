@@ -99,6 +99,11 @@ impl Tokens {
         Self::parse(&text).map_err(problem)
     }
 
+    /// Returns whether the token of an earlier request is still valid.
+    pub fn contains(&self, rights: &Rights) -> bool {
+        rights.token.as_ref().is_some_and(|earlier| self.0.contains_key(&earlier.token))
+    }
+
     /// Returns whether the token of an earlier request is still valid for reading this prefix.
     pub fn may_still_read(&self, rights: &Rights, prefix: &str) -> bool {
         let token = rights.token.as_ref().and_then(|earlier| self.0.get(&earlier.token));
@@ -160,6 +165,11 @@ impl Rights {
     /// Returns the name of the token, which is empty on a server without tokens.
     pub fn token_name(&self) -> &str {
         self.token.as_ref().map_or("", |token| &token.name)
+    }
+
+    /// Returns whether both clients have sent the same token. Different tokens can have the same name.
+    pub fn has_same_token(&self, other: &Self) -> bool {
+        self.token.as_ref().map(|own| own.token) == other.token.as_ref().map(|other| other.token)
     }
 
     /// Checks that the client may read these keys.
@@ -239,7 +249,8 @@ pub fn is_proxied(headers: &HeaderMap) -> bool {
 /// Without tokens, refuses requests that a web page of another site makes with a browser on this machine.
 ///
 /// A page whose name resolves to 127.0.0.1 (DNS rebinding) sends that name as the host. Any other page sends
-/// its own name as the origin, which must be one of `allowed`.
+/// its own name as the origin, which must be one of `allowed`. If it embeds or links a URL, the browser sends
+/// no origin, but still tells the page whether the key exists. Only `Sec-Fetch-Site` reveals such a request.
 fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
     let authority = |name| {
         let uri: Option<Uri> =
@@ -253,6 +264,16 @@ fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
     };
     if !is_loopback(host.host()) {
         return refused("without tokens, use the API as `localhost` or 127.0.0.1");
+    }
+
+    // The value `none` means that the user has typed the address, or opened a bookmark.
+    let site = headers.get("sec-fetch-site");
+    let is_from_other_page = site.is_some_and(|site| site != "same-origin" && site != "none");
+    if is_from_other_page && !headers.contains_key(ORIGIN) {
+        return refused(
+            "a page of another site has embedded or linked this address. Type it into the address bar, or \
+             let the page use CORS, and add its origin to `api_origins`",
+        );
     }
 
     let is_foreign = headers.contains_key(ORIGIN) && authority(ORIGIN) != Some(host);

@@ -30,6 +30,24 @@ fn only_listed_origin_uses_an_api_without_tokens() {
 }
 
 #[test]
+fn other_site_can_link_only_the_data_page() {
+    let cluster = Cluster::start::<Store>(1, &for_the_app());
+    cluster.ask(0, "PUT kv/door", &[], "open");
+    let statuses = |headers: &[(&str, &str)]| {
+        let root = cluster.urls[0].strip_suffix("v1").unwrap();
+        ["", "v1/kv/door", "v1/kv/absent"]
+            .map(|path| send(&format!("GET {root}{path}"), headers, b"").status)
+    };
+
+    let found = ["cross-site", "same-site", "same-origin", "none"]
+        .map(|site| statuses(&[("Sec-Fetch-Site", site)]));
+    let listed = statuses(&[("Sec-Fetch-Site", "cross-site"), ("Origin", APP)]);
+
+    let (refused, served) = ([200, 403, 403], [200, 200, 404]);
+    assert_eq!((found, listed), ([refused, refused, served, served], served));
+}
+
+#[test]
 fn preflight_needs_no_token_and_gives_no_rights() {
     let tokens = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&tokens, "tokens = []").unwrap();
