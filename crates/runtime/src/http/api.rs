@@ -243,12 +243,20 @@ fn connections_max() -> usize {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::http::{connections::Connections, middleware::BODY_BYTES_FREE};
+    use crate::http::{
+        access::Rights,
+        connections::Connections,
+        middleware::BODY_BYTES_FREE,
+        sessions::Session,
+        tests::common::{Cluster, open_to_all},
+    };
     use axum::{
-        body::Body,
+        body::{Body, to_bytes},
         http::{StatusCode, header::RETRY_AFTER},
+        response::Response,
     };
     use chinwag_service::store::Store;
+    use serde_json::json;
     use std::{fs, iter::from_fn};
 
     /// Returns an API without a cluster, and a request with a body of this size that needs none.
@@ -291,5 +299,98 @@ mod tests {
             .map(|token| from_fn(|| memory.try_acquire(token, 1 << 20)).collect::<Vec<_>>());
 
         assert_overloaded(api, request).await;
+    }
+
+    /// Returns a cluster in which the key `a` has a value, a gateway, and the session token of the write.
+    fn cluster_and_gateway() -> (Cluster, Api, String) {
+        let cluster = Cluster::start::<Store>(1, &open_to_all());
+        let token = cluster.ask(0, "PUT kv/a", &[], "1").session;
+        let config = cluster.configs[0].clone();
+        let api = Api::new(ServiceVTable::for_service::<Store>(), config, &open_to_all(), None);
+        (cluster, api.unwrap(), token)
+    }
+
+    /// Sends a request such as `GET watch?key=a`, with these session tokens.
+    async fn ask(api: &Api, what: &str, tokens: &str, body: String) -> Response {
+        let (method, path) = what.split_once(' ').unwrap();
+        let request = Request::builder()
+            .method(method)
+            .uri(format!("/v1/{path}"))
+            .header("Host", "localhost")
+            .header("Chinwag-Session", tokens)
+            .extension(ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 9))));
+        api.service.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap()
+    }
+
+    /// Borrows all sessions for requests that may block, as the clients of a site that is cut off would.
+    async fn take_slow_turns(api: &Api) -> Vec<Session> {
+        let (_, request) = api_and_request(0);
+        let from = Some([127, 0, 0, 1].into());
+        let rights = Rights::authenticate(request.headers(), None, &[], from).unwrap();
+
+        let mut sessions = Vec::new();
+        for _ in 0..192 {
+            sessions.push(api.sessions.begin_slow(&rights).await.unwrap());
+        }
+        sessions
+    }
+
+    #[tokio::test]
+    async fn new_watch_never_waits_behind_blocked_sessions() {
+        let (_cluster, api, _) = cluster_and_gateway();
+        let _blocked = take_slow_turns(&api).await;
+
+        let watch = ask(&api, "GET watch?key=a", "", String::new()).await;
+
+        assert_eq!(watch.status(), StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn renewal_of_a_token_counts_as_blocking() {
+        let (_cluster, api, token) = cluster_and_gateway();
+        let _blocked = take_slow_turns(&api).await;
+        tokio::time::pause();
+
+        let response = ask(&api, "GET session", &token, String::new()).await;
+
+        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert!(str::from_utf8(&body).unwrap().contains("too many requests in progress"));
+    }
+
+    #[tokio::test]
+    async fn watch_keeps_its_query_and_head_charged() {
+        let (_cluster, api, token) = cluster_and_gateway();
+        let has_whole_share = || api.sessions.charge_parsed("", 48 << 20).is_ok();
+        let many_keys = format!("GET watch?key=a{}", "&key=b".repeat(100));
+        let many_tokens = [token.as_str(); 100].join(",");
+
+        for (what, tokens, is_free) in [
+            ("GET watch?key=a", "", true),
+            (&many_keys, "", false),
+            ("GET watch?key=a", &many_tokens, false),
+        ] {
+            let watch = ask(&api, what, tokens, String::new()).await;
+
+            assert_eq!((watch.status(), has_whole_share()), (StatusCode::OK, is_free), "{what}");
+            drop(watch);
+            assert!(has_whole_share());
+        }
+    }
+
+    #[tokio::test]
+    async fn many_keys_in_a_small_body_are_charged() {
+        let (_cluster, api, _) = cluster_and_gateway();
+        let _held = api.sessions.charge_parsed("", 48 << 20).unwrap();
+
+        for (count, status) in [(1, StatusCode::OK), (100, StatusCode::SERVICE_UNAVAILABLE)] {
+            let keys: Vec<_> = (0..count).map(|number| number.to_string()).collect();
+            let changes: Vec<_> = keys.iter().map(|key| json!({ "delete": key })).collect();
+            let batch = json!({ "batch": { "conditions": [], "changes": changes } });
+
+            let query = ask(&api, "POST query", "", json!({ "read": keys }).to_string()).await;
+            let update = ask(&api, "POST update", "", batch.to_string()).await;
+
+            assert_eq!([query.status(), update.status()], [status; 2]);
+        }
     }
 }

@@ -6,14 +6,20 @@
 //!
 //! `api.rs` and `pages.rs` set the limits.
 
-use crate::http::quota::{Permit, Quota};
+use crate::http::{
+    access::Rights,
+    credentials::Credentials,
+    quota::{Permit, Quota},
+};
 use chinwag_node::transport::machine_address;
+use futures_util::future::{Either, select};
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,
+    pin::pin,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tracing::debug;
 
 /// The open connections of a server.
@@ -43,6 +49,8 @@ pub struct Connection {
     number: u64,
     /// The name of the last access token on this connection, with its permit.
     owner: Mutex<Option<(String, Permit)>>,
+    /// The last access token that the connection was charged for. The connection ends when it is revoked.
+    rights: watch::Sender<Option<Rights>>,
     evicted: Arc<Notify>,
 }
 
@@ -67,7 +75,13 @@ impl Connections {
 
         let evicted = Arc::new(Notify::new());
         let number = anonymous.insert(machine_address(from), Arc::clone(&evicted));
-        Arc::new(Connection { all: Arc::clone(self), number, owner: Mutex::default(), evicted })
+        Arc::new(Connection {
+            all: Arc::clone(self),
+            number,
+            owner: Mutex::default(),
+            rights: watch::Sender::new(None),
+            evicted,
+        })
     }
 }
 
@@ -83,6 +97,34 @@ impl Connection {
         *owner = Some((name.to_owned(), permit));
         lock(&self.all.anonymous).remove(self.number);
         true
+    }
+
+    /// Notes the access token of the current request, for [`Connection::revoked`].
+    pub fn set_rights(&self, rights: &Rights) {
+        let is_known =
+            self.rights.borrow().as_ref().is_some_and(|last| last.has_same_token(rights));
+        if !is_known {
+            self.rights.send_replace(Some(rights.clone()));
+        }
+    }
+
+    /// Completes when the last access token on this connection is revoked. Earlier ones do not matter,
+    /// because a proxy uses one connection for many clients.
+    pub async fn revoked(&self, credentials: &Credentials) {
+        let mut last = self.rights.subscribe();
+        loop {
+            let rights = last.borrow_and_update().clone();
+            let changed = pin!(last.changed());
+            let Some(rights) = rights else {
+                let _ = changed.await;
+                continue;
+            };
+
+            let revoked = pin!(credentials.revoked(rights, Vec::new()));
+            if let Either::Right(_) = select(changed, revoked).await {
+                return;
+            }
+        }
     }
 
     /// Completes when the connection must close to make room for a new one.

@@ -125,7 +125,9 @@ impl Credentials {
         async move {
             let is_revoked = |tokens: &Option<Arc<Tokens>>| {
                 let Some(tokens) = tokens else { return false };
-                prefixes.iter().any(|prefix| !tokens.may_still_read(&rights, prefix))
+                // The rights alone do not tell, because there may be no prefixes.
+                !tokens.contains(&rights)
+                    || prefixes.iter().any(|prefix| !tokens.may_still_read(&rights, prefix))
             };
             let _ = tokens.wait_for(is_revoked).await;
         }
@@ -133,7 +135,28 @@ impl Credentials {
 }
 
 fn read_tokens(settings: &Settings) -> io::Result<Option<Arc<Tokens>>> {
-    Ok(settings.tokens.as_deref().map(Tokens::read).transpose()?.map(Arc::new))
+    let Some(path) = &settings.tokens else { return Ok(None) };
+    let tokens = Tokens::read(path)?;
+
+    if is_readable_by_all(path) {
+        warn!(
+            "{}: all users of this machine can read the access tokens in this file. Restrict it with \
+             `chmod o-r`",
+            secret_file_name(path)
+        );
+    }
+    Ok(Some(Arc::new(tokens)))
+}
+
+#[cfg(unix)]
+fn is_readable_by_all(path: &Path) -> bool {
+    use std::os::unix::fs::MetadataExt;
+    path.metadata().is_ok_and(|metadata| metadata.mode() & 0o004 != 0)
+}
+
+#[cfg(not(unix))]
+fn is_readable_by_all(_: &Path) -> bool {
+    false
 }
 
 fn read_tls(settings: &Settings) -> io::Result<Option<TlsAcceptor>> {
@@ -177,4 +200,22 @@ fn tls_acceptor(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
         invalid(format!("{} and {}: {error}", certificate.display(), key.display()))
     })?;
     Ok(Arc::new(config).into())
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+    use std::{fs::Permissions, os::unix::fs::PermissionsExt};
+
+    #[test]
+    fn group_may_read_tokens_without_a_warning() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+
+        let warns = [0o600, 0o640, 0o644].map(|mode| {
+            file.as_file().set_permissions(Permissions::from_mode(mode)).unwrap();
+            is_readable_by_all(file.path())
+        });
+
+        assert_eq!(warns, [false, false, true]);
+    }
 }

@@ -19,7 +19,7 @@ use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
     convert::Infallible,
-    io,
+    future, io,
     net::{self, SocketAddr},
     pin::pin,
     sync::Arc,
@@ -52,7 +52,7 @@ const UNSENT_BYTES_MAX: u32 = 32 << 10;
 /// The pause after an error of the listening socket, for example because all file descriptors are in use.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
 
-/// How long a shutdown waits for the requests in progress.
+/// How long a shutdown, or the revocation of an access token, waits for the requests in progress.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A service that answers the requests of a server.
@@ -75,7 +75,7 @@ pub(super) struct Listener {
     /// How long the server keeps reading after its last response. Closing a socket with unread data resets
     /// the connection, and the client could then lose the response.
     pub linger: Duration,
-    /// The source of the certificate, for a server that can use TLS.
+    /// The source of the certificate and the access tokens, for a server that can use them.
     pub credentials: Option<Arc<Credentials>>,
 }
 
@@ -258,16 +258,33 @@ impl Listener {
         });
 
         let mut serving = pin!(self.http.serve_connection(TokioIo::new(stream), service));
-        let result = match select(serving.as_mut(), pin!(closing.clone().wait())).await {
+        let closed = pin!(closing.clone().wait());
+        let revoked = pin!(self.revoked(connection));
+        let result = match select(serving.as_mut(), select(closed, revoked)).await {
             Either::Left((result, _)) => result,
-            Either::Right(((), mut serving)) => {
+            Either::Right((Either::Left(_closed), mut serving)) => {
                 serving.as_mut().graceful_shutdown();
                 serving.await
+            }
+            // The connection counts against the name of its token, and would lock out the replacement. So
+            // its client cannot keep it by reading slowly, or by leaving it open after the response.
+            Either::Right((Either::Right(_revoked), mut serving)) => {
+                serving.as_mut().graceful_shutdown();
+                let _ = timeout(DRAIN_TIMEOUT, serving).await;
+                return false;
             }
         };
 
         // Errors are not logged, because they affect only this connection, and its client can retry.
         result.err().is_none_or(|error| error.is_parse())
+    }
+
+    /// Completes when the access token of a connection is revoked.
+    async fn revoked(&self, connection: &Connection) {
+        match &self.credentials {
+            Some(credentials) => connection.revoked(credentials).await,
+            None => future::pending().await,
+        }
     }
 }
 
@@ -378,7 +395,7 @@ mod tests {
 
     #[test]
     fn evicted_connection_is_closed() {
-        let never = || std::future::pending::<()>();
+        let never = || future::pending::<()>();
         let (server, mut first) =
             request(HttpService::new(never.with_state(())), HANDSHAKE_TIMEOUT);
         first.set_nonblocking(true).unwrap();

@@ -52,6 +52,10 @@ pub const BODY_BYTES_FREE: usize = 4 << 10;
 /// encoding.
 const BODY_COPIES: usize = 3;
 
+/// How many copies of the head of a request are in memory at the same time: the connection's buffer, and two
+/// of its parsed content, such as session tokens or a cursor.
+const HEAD_COPIES: usize = 3;
+
 /// How long a browser may cache the result of a CORS preflight request.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 
@@ -60,6 +64,12 @@ const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(600);
 #[derive(Clone)]
 pub struct BodyMemory {
     pub _permit: Arc<Permit>,
+}
+
+/// The request extension with the memory of a large head. A watch keeps it until it ends.
+#[derive(Clone)]
+pub struct HeadMemory {
+    _permit: Arc<Permit>,
 }
 
 /// The response extension which says that [`charge_response`] has charged the body.
@@ -145,7 +155,7 @@ async fn admit(State(api): Api, mut request: Request, next: Next) -> Response {
     let log_labels = is_debug_enabled().then(|| labels(&request));
     // The span links the HTTP request to the identifiers of the requests that it sends to the cluster.
     let span = debug_span!("http", request = next_request_number());
-    let response = run_within_quotas(&api, token_name, request, next).instrument(span.clone());
+    let response = run_within_quotas(&api, &rights, request, next).instrument(span.clone());
     let response = response.await.into_response();
 
     if let Some((method, route)) = log_labels {
@@ -164,17 +174,24 @@ fn next_request_number() -> u64 {
     NEXT.fetch_add(1, Ordering::Relaxed)
 }
 
-/// Runs a request, and charges its connection, body and response to the access token with this name.
+/// Runs a request, and charges its connection, head, body and response to its access token.
 async fn run_within_quotas(
     api: &Sessions,
-    name: &str,
+    rights: &Rights,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    if let Some(connection) = request.extensions().get::<Arc<Connection>>()
-        && !connection.try_assign(name)
-    {
-        return Err(Problem::overloaded(name, "open connections"));
+    let name = rights.token_name();
+    if let Some(connection) = request.extensions().get::<Arc<Connection>>() {
+        if !connection.try_assign(name) {
+            return Err(Problem::overloaded(name, "open connections"));
+        }
+        connection.set_rights(rights);
+    }
+
+    let head_memory = charge_head(api, name, &request)?;
+    if let Some(held) = &head_memory {
+        request.extensions_mut().insert(held.clone());
     }
 
     let declared = request.body().size_hint().upper().and_then(|bytes| bytes.try_into().ok());
@@ -190,7 +207,7 @@ async fn run_within_quotas(
     }
 
     let response = next.run(request).await;
-    drop(memory);
+    drop((head_memory, memory));
 
     // The response may be the large outcome of an ordered update, which has already taken effect.
     let may_take_effect = response.extensions().get::<RequestId>().is_some();
@@ -200,6 +217,24 @@ async fn run_within_quotas(
         problem.may_take_effect = may_take_effect;
         problem
     })
+}
+
+/// Charges the path, the parameters and the headers of a request, unless they are small.
+fn charge_head(
+    api: &Sessions,
+    name: &str,
+    request: &Request,
+) -> Result<Option<HeadMemory>, Problem> {
+    let mut bytes = request.uri().path_and_query().map_or(0, |target| target.as_str().len());
+    for (header, value) in request.headers() {
+        bytes += header.as_str().len() + value.len();
+    }
+    if bytes <= BODY_BYTES_FREE {
+        return Ok(None);
+    }
+
+    let permit = api.charge_parsed(name, HEAD_COPIES * bytes)?;
+    Ok(permit.map(|permit| HeadMemory { _permit: Arc::new(permit) }))
 }
 
 /// Charges a large response to the memory quota, unless that has been done. `reserved` is the memory that the

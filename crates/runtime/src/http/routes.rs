@@ -9,11 +9,12 @@ use crate::http::{
     access::Rights,
     bodies::{Answered, Empty, Recorded, ReplicaStatus, Replicas},
     data_page, description, idempotency,
-    middleware::{BODY_BYTES_FREE, BODY_TIMEOUT, charge_response},
+    middleware::{BODY_BYTES_FREE, BODY_TIMEOUT, BodyMemory, charge_response},
     preconditions::{self, has_preconditions},
     problem::Problem,
+    quota::Permit,
     session_tokens::SessionTokens,
-    sessions::{Api, Session, Sessions},
+    sessions::{Api, KEY_OVERHEAD_BYTES, Session, Sessions},
     store, strict,
     versions::{self, ClientVersion, SERVICE_VERSION},
     watch::{LocalSubscriptions, watch},
@@ -30,7 +31,7 @@ use axum::{
 use chinwag_node::{
     client::{
         ClientError, IdempotencyKey, Output, Scope,
-        pool::{ANSWER_TIMEOUT, ApiRequest, TokenSource, reveals_data},
+        pool::{ANSWER_TIMEOUT, ApiRequest, reveals_data},
     },
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable, validate},
     replica::Subscriptions,
@@ -59,6 +60,9 @@ const FRESH: &str = "Chinwag-Fresh";
 
 /// How many copies of an answer are in memory at the same time: the answer, and its JSON.
 const ANSWER_COPIES: usize = 2;
+
+/// How many copies of a parsed update or query a request keeps while it waits.
+const OPERATION_COPIES: usize = 2;
 
 pub type Result<T = Response> = std::result::Result<T, Problem>;
 
@@ -186,6 +190,9 @@ pub async fn run_update(
     // Validate first, because the other methods of the service may panic on an invalid operation.
     validate(&op).map_err(ClientError::Invalid)?;
     rights.check_update(&op)?;
+    let key_count =
+        ErasedService::keys_of_update(&op).len() + ErasedService::keys_of_condition(&op).len();
+    let key_memory = charge_keys(api, rights, key_count)?;
 
     // The idempotency key covers the operation before its migration, so that an upgraded server still
     // recognises a retry.
@@ -199,9 +206,17 @@ pub async fn run_update(
     let (session, seen) = begin(api, rights, headers, is_ordered).await?;
 
     let has_key = key.is_some();
-    let is_indirect = reuse.is_some_and(|reuse| reuse.is_checked) && !idempotency::is_direct(head);
+    let is_checked = reuse.is_some_and(|reuse| reuse.is_checked);
+    let is_indirect = is_checked && !idempotency::is_direct(head);
+    // The result of the check tells whether a key has a value, so it needs the right to read.
+    let is_check_forbidden =
+        is_checked && rights.check_read(&ErasedService::keys_of_update(&op)).is_err();
     let lacks_token = has_key && !session.with_session(|session| session.has_token_for(&op, reuse));
-    let tokens = if is_indirect || lacks_token { TokenSource::None } else { seen.source() };
+
+    let mut tokens = seen.source();
+    if is_indirect || is_check_forbidden || lacks_token {
+        tokens = tokens.into_unsuitable();
+    }
     let request = ApiRequest::Update { op, key, reuse, tokens };
     let session = session.prepare(request.preparation()).await?;
 
@@ -217,7 +232,8 @@ pub async fn run_update(
         return Ok(seen.with_token(token).attach(problem.into_response()));
     };
 
-    let (session, result) = session.send_update(operation, head.extensions.get().cloned()).await;
+    let memory = (head.extensions.get::<BodyMemory>().cloned(), key_memory);
+    let (session, result) = session.send_update(operation, memory).await;
     let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
     let needs_token = reveals_data(&result) || is_expired;
     let ack = match result {
@@ -270,6 +286,7 @@ pub async fn run_query(
     respond: impl Fn(ErasedAnswer, SessionTokens) -> Result,
 ) -> Result {
     rights.check_read(&ErasedService::keys_of_query(&query))?;
+    let _key_memory = charge_keys(api, rights, ErasedService::keys_of_query(&query).len())?;
     let (name, memory) = (rights.token_name(), api.response_memory());
     let mut reserved = None;
     let mut waiting_since = None;
@@ -299,6 +316,12 @@ pub async fn run_query(
             return Err(Problem::overloaded(name, "unread responses"));
         }
     }
+}
+
+/// Charges the keys of an update or a query. Their text counts with the body, but many short keys take far
+/// more memory than their JSON.
+fn charge_keys(api: &Sessions, rights: &Rights, count: usize) -> Result<Option<Permit>> {
+    api.charge_parsed(rights.token_name(), OPERATION_COPIES * KEY_OVERHEAD_BYTES * count)
 }
 
 /// Sends a query with a borrowed session. Returns the answer, its encoded size in bytes, and the token.
@@ -340,16 +363,13 @@ pub async fn begin(
     headers: &HeaderMap,
     needs_quorum: bool,
 ) -> Result<(Session, SessionTokens)> {
+    let merge = |session: &Session| SessionTokens::from_headers(headers, session, api.cluster());
     if !needs_quorum {
-        let session = api.begin(rights).await?;
-        let seen = SessionTokens::from_headers(headers, &session, api.cluster())?;
-        if api.has_served(&session) {
-            return Ok((session, seen));
-        }
+        return api.begin_with_tokens(rights, merge).await;
     }
 
     let session = api.begin_slow(rights).await?;
-    let seen = SessionTokens::from_headers(headers, &session, api.cluster())?;
+    let seen = merge(&session)?;
     Ok((session, seen))
 }
 
@@ -357,8 +377,7 @@ pub async fn begin(
 /// has the current period (the numbered window within which replicas recognise a retry), and the dependencies
 /// that an update without a key would get.
 async fn issue_session_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
-    let mut session = api.begin(&rights).await?;
-    let mut seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
+    let (mut session, mut seen) = begin(&api, &rights, &headers, false).await?;
 
     if seen.is_empty() {
         session = session.share_catch_up(Some(Order::Causal)).await?;

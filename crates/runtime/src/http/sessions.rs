@@ -14,7 +14,7 @@ use crate::{
         access::Rights,
         connections::lock,
         credentials::Credentials,
-        middleware::BodyMemory,
+        middleware::BODY_BYTES_FREE,
         problem::Problem,
         quota::{Permit, Quota},
     },
@@ -63,6 +63,12 @@ const REQUEST_MEMORY_VALUES: usize = 64;
 /// so that a queue of large writes cannot make reads fail.
 const RESPONSE_MEMORY_VALUES: usize = 128;
 
+/// The memory for the heads, keys and watched queries of requests, in bytes.
+const PARSED_MEMORY_BYTES: usize = 64 << 20;
+
+/// The memory that one copy of a key takes besides its text, in bytes: a `String` and its allocation.
+pub const KEY_OVERHEAD_BYTES: usize = 56;
+
 /// An answer with more bytes than this is *large*. Smaller ones take at most 32 MiB in all sessions together.
 const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
 
@@ -75,6 +81,8 @@ pub struct Sessions {
     in_process: Option<InProcess>,
     request_memory: Quota,
     response_memory: Quota,
+    /// Separate from `request_memory`, because watches can hold it for days, and would starve large writes.
+    parsed_memory: Quota,
     /// Limits the large answers that are being converted to JSON: see [`Sessions::convert`].
     conversions: Semaphore,
     metrics: ApiMetrics,
@@ -162,6 +170,7 @@ impl Sessions {
             in_process,
             request_memory: Quota::new(REQUEST_MEMORY_VALUES * value_bytes),
             response_memory: Quota::new(RESPONSE_MEMORY_VALUES * value_bytes),
+            parsed_memory: Quota::new(PARSED_MEMORY_BYTES),
             conversions: Semaphore::new((threads - 1).max(1)),
             metrics,
             turns: Quota::new(SESSIONS_MAX),
@@ -183,6 +192,23 @@ impl Sessions {
     /// The memory for responses and events that are not sent yet, in bytes.
     pub fn response_memory(&self) -> &Quota {
         &self.response_memory
+    }
+
+    /// Charges the memory of a parsed part of a request to the access token with this name. A small part
+    /// needs no permit.
+    ///
+    /// Fails with status 503 instead of waiting, because the request would occupy the memory meanwhile.
+    pub fn charge_parsed(&self, name: &str, bytes: usize) -> Result<Option<Permit>, Problem> {
+        if bytes <= BODY_BYTES_FREE {
+            return Ok(None);
+        }
+
+        match self.parsed_memory.try_acquire(name, bytes) {
+            Some(permit) => Ok(Some(permit)),
+            None => {
+                Err(Problem::overloaded(name, "watches and requests with many keys or headers"))
+            }
+        }
     }
 
     /// The metrics of the API.
@@ -214,9 +240,25 @@ impl Sessions {
         lock(&self.pool)
     }
 
-    /// Returns whether earlier responses covered all dependencies of a session, so it is unlikely to block.
-    pub fn has_served(&self, session: &Session) -> bool {
-        self.pool().has_served(&session.seen())
+    /// Borrows a session, and lets `merge` add the client's session tokens to it.
+    ///
+    /// If earlier responses did not cover these tokens, the request may block on them. It then uses
+    /// [`Sessions::begin_slow`], so that it leaves sessions to the clients with other tokens.
+    pub async fn begin_with_tokens<T>(
+        self: &Arc<Self>,
+        rights: &Rights,
+        merge: impl Fn(&Session) -> Result<T, Problem>,
+    ) -> Result<(Session, T), Problem> {
+        let session = self.begin(rights).await?;
+        let merged = merge(&session)?;
+        if self.pool().has_served(&session.seen()) {
+            return Ok((session, merged));
+        }
+        drop((session, merged));
+
+        let session = self.begin_slow(rights).await?;
+        let merged = merge(&session)?;
+        Ok((session, merged))
     }
 
     /// Borrows a session for a request that may wait for other replicas. Such requests get only a part of the
@@ -347,12 +389,17 @@ impl Session {
     pub async fn prepare(self, preparation: Option<Preparation>) -> Result<Self, ClientError> {
         match preparation {
             None => Ok(self),
-            Some(Preparation::CatchUp(order)) => self.share_catch_up(order).await,
+            Some(Preparation::SharedCatchUp(order)) => self.share_catch_up(order).await,
+            Some(Preparation::OwnCatchUp(order)) => {
+                self.catch_up(Some(order), Scope::Site).await?;
+                Ok(self)
+            }
             Some(Preparation::Synchronize) => self.synchronize().await.map(|()| self),
         }
     }
 
-    /// Makes a new session depend on the updates that the replicas of this site hold now.
+    /// Makes a new session depend on the updates that the replicas of this site hold now. The session
+    /// must have no tokens, because other requests would wait until these are verified and reachable.
     ///
     /// A catch-up continues if its client disconnects, because other requests wait for it. The oldest request
     /// runs it, so on a busy server each one would otherwise begin it again, just before its client gives up.
@@ -379,6 +426,8 @@ impl Session {
         };
 
         session.adopt_catch_up(&result?);
+        // The site has these updates, so the client's next request need not queue with those that block.
+        session.sessions.note_served(&session);
         Ok(session)
     }
 
@@ -394,11 +443,11 @@ impl Session {
 
     /// Sends an update, and returns the session with the result.
     ///
-    /// If the client disconnects, the update keeps its turn and the memory of its body until it ends.
+    /// If the client disconnects, the update keeps its turn and its permits for `memory` until it ends.
     pub async fn send_update(
         self,
         operation: Operation,
-        memory: Option<BodyMemory>,
+        memory: impl Send + 'static,
     ) -> (Self, Result<Output, ClientError>) {
         run_to_end(async move {
             let result = self.execute(operation).await;

@@ -9,11 +9,11 @@ use crate::{
     http::{
         access::Rights,
         bodies::{self, Empty, PrefixEvent},
-        middleware::BODY_BYTES_FREE,
+        middleware::{BODY_BYTES_FREE, HeadMemory},
         problem::Problem,
         quota::Permit,
         session_tokens::SessionTokens,
-        sessions::{Api, Session, Sessions},
+        sessions::{Api, KEY_OVERHEAD_BYTES, Session, Sessions},
         store::{downcast_store, erase_store},
         versions::{self, ClientVersion},
     },
@@ -48,6 +48,10 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How long an event waits for memory before the server closes the stream.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// How many copies of its query a watch keeps: its own, that of its subscription, that of the replica, and
+/// the prefixes whose rights it follows.
+const QUERY_COPIES: usize = 4;
 
 /// The headers of the response. Without the last one, nginx holds the events back.
 const HEADERS: [(&str, &str); 3] = [
@@ -97,12 +101,18 @@ pub async fn watch(
     rights: Rights,
     Extension(version): Extension<ClientVersion>,
     Extension(local): Extension<Option<Arc<LocalSubscriptions>>>,
+    head_memory: Option<Extension<HeadMemory>>,
     parameters: Result<Query<Parameters>, QueryRejection>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let Query(mut parameters) = parameters.map_err(|error| Problem::invalid(error.body_text()))?;
     let since = parameters.extract_if(.., |(name, _)| name == "since").next().map(|(_, text)| text);
     let last = headers.get(LAST_EVENT_ID).and_then(|value| value.to_str().ok());
+
+    // Charge the query before anything waits, because a waiting request keeps it too.
+    let query = parse_query(&version, parameters)?;
+    rights.check_read(&ErasedService::keys_of_query(&query))?;
+    let query_memory = api.charge_parsed(rights.token_name(), memory_of_query(&query))?;
 
     let mut is_new_session = false;
     let since = match last.or(since.as_deref()) {
@@ -121,17 +131,20 @@ pub async fn watch(
         }
     };
 
-    let query = parse_query(&version, parameters)?;
-    rights.check_read(&ErasedService::keys_of_query(&query))?;
-
     // Test the starting point with a query, because a gateway cannot validate it locally. A replica can, but
     // would wait forever for unreachable updates, so on a replica the test fails only for unreachable
     // updates.
-    if (local.is_none() || !is_new_session)
-        && let Err(problem) = check_start(api.begin_slow(&rights).await?, &query, &since).await
-        && (local.is_none() || problem.is_unreachable())
-    {
-        return Err(problem);
+    if local.is_none() || !is_new_session {
+        let merge = |session: &Session| Ok(merge_start(session, &since));
+        let checked = match api.begin_with_tokens(&rights, merge).await? {
+            (session, Ok(())) => check_start(session, &query, &since).await,
+            (_, Err(problem)) => Err(problem),
+        };
+        if let Err(problem) = checked
+            && (local.is_none() || problem.is_unreachable())
+        {
+            return Err(problem);
+        }
     }
 
     let source = match local {
@@ -155,8 +168,18 @@ pub async fn watch(
     let prefixes =
         ErasedService::keys_of_query(&query).iter().map(|keys| keys.prefix().into()).collect();
     let revoked = api.credentials().revoked(rights.clone(), prefixes);
-    let _open = api.metrics().open_watch();
-    let watcher = Watcher { source, version, query, since, rights, api, is_isolated: false, _open };
+    let watcher = Watcher {
+        _open: api.metrics().open_watch(),
+        _head_memory: head_memory.map(|Extension(memory)| memory),
+        _query_memory: query_memory,
+        source,
+        version,
+        query,
+        since,
+        rights,
+        api,
+        is_isolated: false,
+    };
 
     let events = unfold(Some(Box::new(watcher)), |watcher| async {
         let mut watcher = watcher?;
@@ -174,6 +197,13 @@ pub async fn watch(
     });
     let body = Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>));
     Ok((HEADERS, body).into_response())
+}
+
+/// Estimates the memory that a watch needs for its query, in bytes.
+fn memory_of_query(query: &ErasedQuery) -> usize {
+    // A query that cannot be encoded never gets a subscription.
+    let encoded_bytes = query.size().unwrap_or(0);
+    QUERY_COPIES * (encoded_bytes + KEY_OVERHEAD_BYTES * ErasedService::keys_of_query(query).len())
 }
 
 /// The subscriptions of the replica in this process.
@@ -251,19 +281,23 @@ enum Source {
     Cluster(Box<AsyncConnection>),
 }
 
+/// Makes a session depend on the updates from which a watch starts.
+fn merge_start(session: &Session, since: &Since) -> Result<(), Problem> {
+    match since {
+        Since::Now => {}
+        Since::Session(token) => session.merge_token(token)?,
+        Since::Cursor(cursor) => session.merge_token(cursor.session())?,
+    }
+    Ok(())
+}
+
 /// Sends a query to check that the cluster has issued the session token in `since`, and has all of its
-/// dependencies.
+/// dependencies. The session must have merged that token.
 async fn check_start(
     mut client: Session,
     query: &ErasedQuery,
     since: &Since,
 ) -> Result<(), Problem> {
-    match since {
-        Since::Now => {}
-        Since::Session(token) => client.merge_token(token)?,
-        Since::Cursor(cursor) => client.merge_token(cursor.session())?,
-    }
-
     client.send_query(Operation::Query(query.clone())).await?;
     match client.subscribe(query, since.clone()) {
         Err(SubscribeError::Token(error)) => Err(error.into()),
@@ -337,6 +371,8 @@ struct Watcher {
     /// Whether the client was last told that the replica is isolated.
     is_isolated: bool,
     _open: OpenWatch,
+    _head_memory: Option<HeadMemory>,
+    _query_memory: Option<Permit>,
 }
 
 impl Watcher {

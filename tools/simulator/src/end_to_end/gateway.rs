@@ -3,7 +3,7 @@
 //! [`Stage`].
 //!
 //! Before some requests, the session must *catch up*: it asks replicas for their latest timestamp. Concurrent
-//! requests can share one catch-up.
+//! requests without session tokens can share one catch-up.
 
 use super::{
     Replicas,
@@ -105,6 +105,8 @@ enum Stage {
         order: Option<Order>,
         begun: Duration,
     },
+    /// Catches up with the request's session tokens, so no other request waits for it.
+    CatchingUpAlone,
     /// Waits for the ordered update that makes a fresh read reflect all earlier ordered updates.
     Synchronizing,
     /// The request is ready to be submitted to the session.
@@ -146,7 +148,7 @@ impl Gateway {
                 let key = key.map(parse).transpose().expect("users send valid keys");
                 let lacks_token =
                     key.is_some() && !connection.session.has_token_for(&op, request.reuse);
-                let tokens = if lacks_token { TokenSource::None } else { tokens };
+                let tokens = if lacks_token { tokens.into_unsuitable() } else { tokens };
                 ApiRequest::Update { op, key, reuse: request.reuse, tokens }
             }
             Body::Query { query, is_fresh } => {
@@ -156,8 +158,12 @@ impl Gateway {
 
         let stage = match request.preparation() {
             None => Stage::Prepared,
-            Some(Preparation::CatchUp(order)) => {
+            Some(Preparation::SharedCatchUp(order)) => {
                 Stage::AwaitingCatchUp { order, arrived: Duration::from_micros(cluster.now) }
+            }
+            Some(Preparation::OwnCatchUp(order)) => {
+                connection.submit(cluster, Operation::CatchUp(Some(order), Scope::Site));
+                Stage::CatchingUpAlone
             }
             Some(Preparation::Synchronize) => {
                 connection.submit(cluster, Operation::Synchronize);
@@ -301,7 +307,9 @@ impl Gateway {
                     self.catch_ups[SharedCatchUp::index(order)].record(begun, result.clone());
                     result.map(|context| connection.session.adopt_catch_up(now, &context))
                 }
-                Stage::Synchronizing => connection.poll(cluster)?.map(drop),
+                Stage::CatchingUpAlone | Stage::Synchronizing => {
+                    connection.poll(cluster)?.map(drop)
+                }
                 Stage::Prepared => {
                     let request = request.take().expect("a request is executed once");
                     let is_update = matches!(request, ApiRequest::Update { .. });

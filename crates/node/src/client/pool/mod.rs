@@ -70,6 +70,9 @@ impl<C: Reusable> Pool<C> {
 
 /// The start time and the result of a server's latest catch-up for one kind of request. Only one catch-up
 /// runs at a time, and the requests that have waited for it share its result.
+///
+/// Only sessions without tokens take part. A token that is forged, or comes from a site that is cut off,
+/// would make all other requests wait, and then give them its error.
 #[derive(Debug, Default)]
 pub struct SharedCatchUp(Option<(Duration, Result<CausalContext, ClientError>)>);
 
@@ -88,20 +91,9 @@ impl SharedCatchUp {
         self.0.as_ref().filter(|(begun, _)| *begun > arrived).map(|(_, result)| result.clone())
     }
 
-    /// Keeps the result of a catch-up that began at this time, unless it has failed because of its session.
-    ///
-    /// An update with an idempotency key may catch up although it has a session token. If that token is
-    /// forged or counts lost updates, the error must not end the sessions of other clients.
+    /// Keeps the result of a catch-up that began at this time.
     pub fn record(&mut self, begun: Duration, result: Result<CausalContext, ClientError>) {
-        let is_due_to_session = matches!(
-            result,
-            Err(ClientError::Refused(_)
-                | ClientError::SessionLost { .. }
-                | ClientError::DependencyUnavailable(_))
-        );
-        if !is_due_to_session {
-            self.0 = Some((begun, result));
-        }
+        self.0 = Some((begun, result));
     }
 }
 
@@ -114,6 +106,18 @@ pub enum TokenSource {
     Cookie,
     /// The tokens are in a header, which is the same in every retry.
     Header,
+    /// The session has merged the tokens, but its update cannot be sent with them, and needs a new one.
+    Unsuitable,
+}
+
+impl TokenSource {
+    /// Returns the source for an update that needs a new token, whichever tokens it has.
+    pub fn into_unsuitable(self) -> Self {
+        match self {
+            Self::None => Self::None,
+            Self::Cookie | Self::Header | Self::Unsuitable => Self::Unsuitable,
+        }
+    }
 }
 
 /// An update or a query of the API, whose session has merged its tokens.
@@ -146,7 +150,9 @@ pub enum ApiRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preparation {
     /// [`Operation::CatchUp`] with the site, or the result of a [`SharedCatchUp`].
-    CatchUp(Option<Order>),
+    SharedCatchUp(Option<Order>),
+    /// [`Operation::CatchUp`] with the site, for a session with tokens. No other request may wait for it.
+    OwnCatchUp(Order),
     /// [`Operation::Synchronize`].
     Synchronize,
 }
@@ -159,9 +165,12 @@ impl ApiRequest {
     pub fn preparation(&self) -> Option<Preparation> {
         match self {
             Self::Query { is_fresh: true, .. } => Some(Preparation::Synchronize),
-            Self::Query { tokens: TokenSource::None, .. } => Some(Preparation::CatchUp(None)),
+            Self::Query { tokens: TokenSource::None, .. } => Some(Preparation::SharedCatchUp(None)),
             Self::Update { op, tokens: TokenSource::None, .. } => {
-                Some(Preparation::CatchUp(Some(ErasedService::order(op))))
+                Some(Preparation::SharedCatchUp(Some(ErasedService::order(op))))
+            }
+            Self::Update { op, tokens: TokenSource::Unsuitable, .. } => {
+                Some(Preparation::OwnCatchUp(ErasedService::order(op)))
             }
             Self::Query { .. } | Self::Update { .. } => None,
         }
@@ -204,7 +213,7 @@ pub const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT;
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::client::UnavailableDependencies;
+    use chinwag_service::demos::Counter;
 
     #[test]
     fn catch_up_serves_only_requests_that_arrived_before_it() {
@@ -218,19 +227,16 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_one_session_are_not_shared() {
-        let missing =
-            UnavailableDependencies { missing: Vec::new(), answered: Vec::new(), waiting_at: None };
-        let mut shared = SharedCatchUp::default();
+    fn only_sessions_without_tokens_share_a_catch_up() {
+        let preparation = |source: TokenSource| {
+            let (op, tokens) = (ErasedOp::new::<Counter>(1), source.into_unsuitable());
+            ApiRequest::Update { op, key: None, reuse: None, tokens }.preparation()
+        };
 
-        for error in [
-            ClientError::Refused(Refusal::UnknownSession),
-            ClientError::SessionLost { may_take_effect: false },
-            ClientError::DependencyUnavailable(missing),
-        ] {
-            shared.record(Duration::from_secs(2), Err(error));
-        }
+        let found = [TokenSource::None, TokenSource::Cookie, TokenSource::Header].map(preparation);
 
-        assert!(shared.result_for(Duration::ZERO).is_none());
+        let shared = Some(Preparation::SharedCatchUp(Some(Order::Causal)));
+        let own = Some(Preparation::OwnCatchUp(Order::Causal));
+        assert_eq!(found, [shared, own, own]);
     }
 }

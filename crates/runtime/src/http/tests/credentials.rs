@@ -3,17 +3,23 @@
 
 use super::common::{Cluster, begin, open_to_all, read_until};
 use crate::{
-    http::{Settings, credentials::Credentials},
+    http::{Settings, access::Rights, connections::Connections, credentials::Credentials},
     tls::KeyRing,
 };
+use axum::http::{HeaderMap, header::AUTHORIZATION};
 use chinwag_node::config::Config;
 use chinwag_proto::service::{AppliedUpdate, Keys, Order, Service};
 use chinwag_service::store::Store;
+use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
     fs,
+    io::{BufReader, Read, Write},
+    net::TcpStream,
+    pin::pin,
     sync::{Arc, atomic::Ordering},
+    time::Duration,
 };
 use tempfile::NamedTempFile;
 
@@ -70,6 +76,72 @@ fn reload_ends_the_watches_without_rights() {
         [true, true, false]
     );
     assert_eq!(names.map(|name| ask("GET kv/a", name)), [401, 403, 200]);
+}
+
+#[test]
+fn reload_closes_idle_connections_of_revoked_tokens() {
+    let files = Files::new(&[("gone", ""), ("kept", "")]);
+    let cluster = Cluster::start::<Store>(1, &files.settings);
+    let ask = |stream: &mut BufReader<TcpStream>, name| {
+        let head = format!("HEAD /readyz HTTP/1.1\r\nAuthorization: {}\r\n\r\n", bearer(name));
+        stream.get_mut().write_all(head.as_bytes()).unwrap();
+        assert_ne!(read_until(stream, "HTTP/1.1"), "");
+    };
+    let [mut gone, mut kept] = ["gone", "kept"].map(|name| {
+        let stream = TcpStream::connect(cluster.urls[0].split('/').nth(2).unwrap()).unwrap();
+        // After 30 s, the server would close any idle connection.
+        stream.set_read_timeout(Some(Duration::from_secs(20))).unwrap();
+        let mut stream = BufReader::new(stream);
+        ask(&mut stream, name);
+        stream
+    });
+
+    files.write(&[("kept", "")]);
+    files.settings.reload.store(true, Ordering::Relaxed);
+
+    gone.read_to_end(&mut Vec::new()).expect("the server closes the connection");
+    ask(&mut kept, "kept");
+}
+
+fn rights(credentials: &Credentials, name: &str) -> Rights {
+    let headers = HeaderMap::from_iter([(AUTHORIZATION, bearer(name).parse().unwrap())]);
+    Rights::authenticate(&headers, credentials.tokens().as_deref(), &[], None).unwrap()
+}
+
+fn reload(files: &Files, credentials: &Credentials, rights: &[(&str, &str)]) {
+    files.write(rights);
+    files.settings.reload.store(true, Ordering::Relaxed);
+    credentials.reload_if_asked();
+}
+
+#[test]
+fn revocation_ends_a_watch_without_keys() {
+    let files = Files::new(&[("gone", ""), ("kept", "")]);
+    let credentials = Credentials::read(&files.settings, None).unwrap();
+    let ends = ["gone", "kept"].map(|name| credentials.revoked(rights(&credentials, name), vec![]));
+
+    reload(&files, &credentials, &[("kept", "")]);
+
+    assert_eq!(ends.map(|end| end.now_or_never().is_some()), [true, false]);
+}
+
+#[test]
+fn connection_ends_only_with_its_last_token() {
+    let files = Files::new(&[("first", ""), ("last", "")]);
+    let credentials = Credentials::read(&files.settings, None).unwrap();
+    let connection = Connections::new(1, 4).open([10, 0, 0, 1].into());
+    let mut revoked = pin!(connection.revoked(&credentials));
+    for name in ["first", "last"] {
+        connection.set_rights(&rights(&credentials, name));
+        assert!(revoked.as_mut().now_or_never().is_none());
+    }
+
+    let has_ended = [&[("last", "")], &[("other", "")]].map(|remaining| {
+        reload(&files, &credentials, remaining);
+        revoked.as_mut().now_or_never().is_some()
+    });
+
+    assert_eq!(has_ended, [false, true]);
 }
 
 #[test]

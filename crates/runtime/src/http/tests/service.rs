@@ -1,6 +1,9 @@
 //! Tests updates, queries, sessions and idempotency keys over HTTP, with a user-defined service.
 
-use super::common::{Cluster, begin, open_to_all, read_until};
+use super::{
+    common::{Cluster, begin, open_to_all, read_until},
+    credentials::{Files, bearer},
+};
 use chinwag_proto::{
     causal::RequestId,
     service::{AppliedUpdate, Order, Service},
@@ -211,6 +214,23 @@ fn checked_put_is_recorded_only_if_it_is_safe() {
 
     let entries = json!([["seen", [{ "text": "new" }]], ["unseen", [{ "text": "old" }]]]);
     assert_eq!(cluster.ask(0, "GET kv", &[], "").body["entries"], entries);
+}
+
+#[test]
+fn checked_put_needs_the_right_to_read() {
+    let files = Files::new(&[("writer", "readable")]);
+    let cluster = Cluster::start::<Store>(1, &files.settings);
+    let writer = bearer("writer");
+    let put = |key| cluster.ask(0, &format!("PUT kv/{key}"), &[("Authorization", &writer)], "old");
+    let token = put("first").session;
+    put("present");
+    put("readable");
+
+    let header = format!("Authorization: {writer}\r\n");
+    let codes = ["present", "absent", "readable"]
+        .map(|key| checked_put(&cluster, key, &token, &header).unwrap_or_default());
+
+    assert_eq!(codes, ["session_required", "session_required", "token_outdated"]);
 }
 
 #[test]
