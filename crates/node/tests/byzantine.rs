@@ -1,9 +1,12 @@
 //! Tests that a host rejects and counts the messages of malicious clients and peers, or limits their effect.
 
-use chinwag_harness::hosts::{self, config, open};
+use chinwag_harness::{
+    hosts::{self, config, open},
+    messages,
+};
 use chinwag_node::{
     protocol::{ErasedOp, ErasedQuery, Message, Update},
-    replica::{Counters, DropReason, Host, HostError, Input, WAITING_UPDATES_MAX},
+    replica::{Counters, DropReason, Host, HostConfig, HostError, Input, WAITING_UPDATES_MAX},
     storage::MemoryStorage,
     transport::{Address, KeyRole, SenderKey},
     wire::{Codec, ConfigurationRequest, IncomingSnapshot, Packet},
@@ -12,6 +15,7 @@ use chinwag_proto::{
     Refusal, Sender,
     causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
     membership::{ConfigurationAction, ConfigurationCommand, Membership, Timeline},
+    node::ReplicaNode,
 };
 use chinwag_service::{
     demos::Counter,
@@ -181,6 +185,25 @@ fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
             );
         }
     }
+}
+
+#[test]
+fn untrusted_key_cannot_overflow_the_stack() {
+    let revoked = SenderKey { id: 2, role: KeyRole::Member };
+    let read_replica = SenderKey { id: 1, role: KeyRole::ReadReplica };
+    let node = ReplicaNode::new(ReplicaId(0), messages::MEMBERSHIP);
+    let mut config = HostConfig::new(node, messages::codec());
+    config.node.settings.revoked.insert(revoked.id);
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+
+    for key in [revoked, read_replica] {
+        for [_, _, gossip] in [300, 100_000].map(messages::nested) {
+            let from = Address { key, ..hosts::address(1).into() };
+            host.handle(Duration::ZERO, Input::Message { from, bytes: &gossip }).unwrap();
+        }
+    }
+
+    assert_eq!(host.observer::<Counters>().dropped, [(DropReason::NotPermitted, 4)].into());
 }
 
 /// As after a restore with an old copy of the key ring, which issues a revoked key again.

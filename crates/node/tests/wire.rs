@@ -4,7 +4,7 @@
 //! separately.
 
 use crate::common::packets;
-use chinwag_harness::hosts;
+use chinwag_harness::{hosts, messages};
 use chinwag_node::{
     protocol::{
         ConsensusMessage, ErasedAnswer, ErasedOp, ErasedQuery, Gossip, LogRecord, Message,
@@ -13,7 +13,7 @@ use chinwag_node::{
     replica::{Host, HostConfig, HostError, Input, QUERY_TIMEOUT},
     storage::MemoryStorage,
     wire::{
-        COUNT_MAX, Chunk, ClusterId, DecodeError, Flow, Header, MESSAGE_BYTES_MAX,
+        COUNT_MAX, Chunk, ClusterId, DecodeError, Flow, Header, Losses, MESSAGE_BYTES_MAX,
         POLL_QUERY_BYTES_MAX, Packet, Poll, ReadReplicaAnswer, ServiceTypes, TRANSFER_ID_BYTES,
         payload::Kind,
     },
@@ -177,6 +177,29 @@ fn deeply_nested_request_is_malformed() {
     let read = |depth| nests.decode(&[head, &vec![1; depth], query].concat()).err();
 
     assert_eq!([100, 1_000_000].map(read), [None, Some(DecodeError::Data)]);
+}
+
+#[test]
+fn deeply_nested_reply_is_malformed() {
+    let read = |levels| {
+        let [_, reply, _] = messages::nested(levels);
+        messages::codec().decode(&reply).err()
+    };
+
+    assert_eq!([3, 100_000].map(read), [None, Some(DecodeError::Data)]);
+}
+
+#[test]
+fn reply_has_long_byte_strings_but_no_long_lists() {
+    let losses = Packet::Losses(Losses { known: vec![0; 1 << 20], ..Losses::default() });
+    let notification = Packet::PollReply { id: hosts::request(1), result: vec![0; 1 << 20] };
+
+    let read = |packet| {
+        let bytes = codec().encode(Sender::Replica(ReplicaId(0)), &packet).unwrap();
+        codec().decode(&bytes).err()
+    };
+
+    assert_eq!([losses, notification].map(read), [Some(DecodeError::TooLong), None]);
 }
 
 #[test]

@@ -9,6 +9,8 @@ mod storage;
 mod text;
 mod values;
 
+use std::{panic::resume_unwind, thread};
+
 /// A decoder with valid inputs from which a fuzzer starts.
 pub struct Target {
     /// The name of its program in `tools/fuzz/targets/`.
@@ -17,6 +19,17 @@ pub struct Target {
     pub check: fn(&[u8]) -> bool,
     /// Returns the valid inputs.
     pub seeds: fn() -> Vec<Vec<u8>>,
+}
+
+impl Target {
+    /// Runs the check on a thread with the smallest stack that a server has.
+    pub fn run(&self, bytes: &[u8]) -> bool {
+        thread::scope(|scope| {
+            let thread = thread::Builder::new().stack_size(STACK_BYTES);
+            let running = thread.spawn_scoped(scope, || (self.check)(bytes));
+            running.expect("a thread can start").join().unwrap_or_else(|panic| resume_unwind(panic))
+        })
+    }
 }
 
 /// All fuzz targets.
@@ -42,6 +55,13 @@ pub const TARGETS: &[Target] = &[
     },
     Target { name: "plan", check: text::plan, seeds: text::plan_seeds },
 ];
+
+/// The stack of a thread from `thread::spawn`, on which a program runs an embedded server or a client.
+/// `chinwag serve` runs its replica on the main thread, which usually has more.
+const STACK_BYTES: usize = 2 << 20;
+
+/// The nesting of the deepest seeds. It overflows [`STACK_BYTES`] unless the decoder has a limit.
+const LEVELS: usize = 30_000;
 
 /// Bytes that a decoder may allocate for any input. Serde reserves up to 1 MiB for an announced length.
 const ALLOCATED_ALWAYS: u64 = 4 << 20;

@@ -1,19 +1,20 @@
 //! Fuzz targets for bytes from the network: messages and tokens. The QUIC library has its own fuzz targets.
 
-use super::{bounded, within};
+use super::{LEVELS, bounded, within};
 use chinwag::{
     ReplicaId, RequestId, Service, SessionToken,
     crdt::Place,
     services::{BankAccount, BulletinBoard, Counter, OrSet, Store, StoreOp, StoreQuery},
     subscription::{Since, WatchCursor},
 };
-use chinwag_harness::messages::{MEMBERSHIP, codec, codec_of, seeds};
+use chinwag_harness::messages::{MEMBERSHIP, codec, codec_of, nested, seeds};
 use chinwag_node::{
     client::{ClientSetup, Session},
     protocol::{ErasedOp, ErasedQuery, Message, Update},
     replica::{Counters, Host, HostConfig, HostError, Input},
     storage::MemoryStorage,
-    wire::{Packet, description},
+    transport::{Address, KeyRole, SenderKey},
+    wire::{DecodeError, Direction, Packet, description, payload::Kind},
 };
 use chinwag_proto::{
     Sender,
@@ -27,9 +28,9 @@ use std::{
     time::Duration,
 };
 
-/// Bytes that decoding a message may allocate for each of its own bytes. An empty string takes one byte on
-/// the wire and 24 in memory, and a vector of them grows by doubling.
-const ALLOCATED_PER_BYTE: u64 = 80;
+/// Bytes that decoding a message may allocate for each of its own bytes. A batch with one change needs the
+/// most: it takes three bytes on the wire, and its vector reserves room for four operations.
+const ALLOCATED_PER_BYTE: u64 = 120;
 
 /// Bytes that decoding may allocate in addition, for any message.
 const ALLOCATED_ALWAYS: u64 = 256;
@@ -47,15 +48,27 @@ pub fn message(bytes: &[u8]) -> bool {
 }
 
 pub fn message_seeds() -> Vec<Vec<u8>> {
-    seeds().into_iter().map(|(_, bytes)| bytes).chain([long_update()]).collect()
+    seeds()
+        .into_iter()
+        .map(|(_, bytes)| bytes)
+        .chain([long_update()])
+        .chain(nested(3))
+        .chain(nested(300))
+        .chain(nested(LEVELS))
+        .collect()
 }
 
 fn decodes<S: Service>(bytes: &[u8]) -> bool {
     let codec = codec_of::<S>();
     let bytes_max = ALLOCATED_ALWAYS + ALLOCATED_PER_BYTE * bytes.len() as u64;
-    let Ok((sender, packet)) = within(bytes_max, || codec.decode(bytes)) else {
-        return false;
+    // Only members can send a message between replicas whose nesting has no limit, and they are trusted.
+    let is_from_peer =
+        Kind::peek(bytes).is_some_and(|kind| kind.direction() == Direction::BetweenReplicas);
+    let decode = || {
+        if is_from_peer { codec.decode_untrusted(bytes) } else { codec.decode_with_header(bytes) }
     };
+    let Ok((header, packet)) = within(bytes_max, decode) else { return false };
+    let sender = header.sender;
 
     // `OtherVersion` is only a result of decoding. It is never encoded, so it has no round trip to check.
     if !matches!(packet, Packet::OtherVersion { .. }) {
@@ -74,13 +87,16 @@ fn long_update() -> Vec<u8> {
     codec().encode(Sender::FrontEnd(id.client), &packet).unwrap()
 }
 
-/// Splits the input into messages, and feeds them to a replica. Returns whether the replica accepted an
-/// update.
+/// Splits the input into messages, and feeds them to a replica under a revoked key, a read replica's key and
+/// a trusted key. Returns whether the replica accepted an update.
 pub fn replica(mut input: &[u8]) -> bool {
-    let config = HostConfig {
+    let mut config = HostConfig {
         grace: Duration::ZERO,
         ..HostConfig::new(ReplicaNode::new(ReplicaId(0), MEMBERSHIP), codec())
     };
+    let revoked = SenderKey { id: 1, role: KeyRole::Member };
+    let read_replica = SenderKey { id: 2, role: KeyRole::ReadReplica };
+    config.node.settings.revoked.insert(revoked.id);
     let storage = MemoryStorage::default();
     let mut now = Duration::ZERO;
     let mut host = Host::open(config, storage, Counters::default(), now).unwrap();
@@ -94,7 +110,15 @@ pub fn replica(mut input: &[u8]) -> bool {
         input = rest.get(SEPARATOR.len()..).unwrap_or_default();
 
         now += Duration::from_millis(60);
-        for input in [Input::Message { from: address(1).into(), bytes }, Input::Tick] {
+        let sent_with = |key| Input::Message { from: Address { key, ..address(1).into() }, bytes };
+        let mut inputs = vec![sent_with(revoked), sent_with(read_replica)];
+        // A trusted peer sends no operation that is nested more deeply than a request may be.
+        if codec().decode_untrusted(bytes).err() != Some(DecodeError::Data) {
+            inputs.push(sent_with(SenderKey::OPERATOR));
+        }
+        inputs.push(Input::Tick);
+
+        for input in inputs {
             let output = match host.handle(now, input) {
                 Ok(output) => output,
                 // These stops are legitimate: a peer may report that this replica has lost updates or votes,

@@ -1,11 +1,11 @@
 //! Fuzz targets for the data of a service, in both binary encodings and in the JSON of the HTTP API.
 
-use super::bounded;
+use super::{LEVELS, bounded};
 use chinwag::{
     AppliedUpdate, Datum, Encoding, Service,
     services::{StoreOp, StoreQuery},
 };
-use chinwag_proto::storage::encoding;
+use chinwag_proto::storage::encoding::{self, Origin};
 use chinwag_service::dynamic::json::{parse as parse_json, write as write_json};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -41,15 +41,21 @@ pub fn cbor(bytes: &[u8]) -> bool {
 }
 
 pub fn cbor_seeds() -> Vec<Vec<u8>> {
-    vec![encoding::encode::<Encoded<false>, _>(&tree()).unwrap()]
+    // The byte 0x9f opens an array.
+    vec![encoding::encode::<Encoded<false>, _>(&tree()).unwrap(), vec![0x9f; LEVELS]]
 }
 
 pub fn compact(bytes: &[u8]) -> bool {
-    binary::<Encoded<true>, Tree>(bytes)
+    // Only the data of members and of the disk are decoded without a limit on their nesting.
+    bounded(bytes, || encoding::take::<Encoded<true>, Tree>(bytes, Origin::Client)).is_ok()
+        && binary::<Encoded<true>, Tree>(bytes)
 }
 
 pub fn compact_seeds() -> Vec<Vec<u8>> {
-    vec![encoding::encode::<Encoded<true>, _>(&tree()).unwrap()]
+    let encode = |tree| encoding::encode::<Encoded<true>, Tree>(&tree).unwrap();
+    let mut level = encode(Tree::List(vec![Tree::Unit]));
+    level.pop();
+    vec![encode(tree()), level.repeat(LEVELS)]
 }
 
 fn binary<S: Service, T: Datum>(bytes: &[u8]) -> bool {
@@ -68,7 +74,9 @@ pub fn json_seeds() -> Vec<Vec<u8>> {
     let get = StoreQuery::Get("door".into());
     [serde_json::to_vec(&tree()), serde_json::to_vec(&put), serde_json::to_vec(&get)]
         .map(Result::unwrap)
-        .into()
+        .into_iter()
+        .chain([br#"{"List":["#.repeat(LEVELS)])
+        .collect()
 }
 
 fn strict_json<T: Datum>(bytes: &[u8]) -> bool {

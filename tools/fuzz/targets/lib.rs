@@ -25,7 +25,7 @@ pub fn write_seeds(name: &str) {
 
 /// Panics if the decoder is wrong for this input.
 pub fn check(name: &str, bytes: &[u8]) {
-    (find(name).check)(bytes);
+    find(name).run(bytes);
 }
 
 fn find(name: &str) -> &'static Target {

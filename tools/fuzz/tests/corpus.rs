@@ -11,7 +11,7 @@ use std::{fs, panic::catch_unwind, path::Path};
 fn each_decoder_accepts_a_seed_and_withstands_damage() {
     for target in TARGETS {
         let check = |bytes: &Vec<u8>| {
-            catch_unwind(|| (target.check)(bytes))
+            catch_unwind(|| target.run(bytes))
                 .unwrap_or_else(|_| panic!("{} fails for {}", target.name, bytes.escape_ascii()))
         };
 

@@ -318,3 +318,28 @@ fn report(replica_ts: Timestamp, number: u64) -> PeerReport {
         promises,
     }
 }
+
+/// Returns a request, a reply and gossip of the store, whose operation has this many levels of batches.
+pub fn nested(levels: usize) -> [Vec<u8>; 3] {
+    let batch = |changes| StoreOp::Batch { conditions: Vec::new(), changes };
+    let op = ErasedOp::new::<Store>(batch(vec![batch(Vec::new())]));
+    let two_levels = op.encode().unwrap();
+    let level = &two_levels[..two_levels.len() / 2];
+
+    let request = Update { op: op.clone(), ..update(1) };
+    let client = Sender::FrontEnd(request.id.client);
+    let peer = Sender::Replica(ReplicaId(1));
+    let reply =
+        Message::UpdateReply { id: request.id, ts: MEMBERSHIP.zero(), decided: Some(op.clone()) };
+    let mut gossip = gossip(1, false);
+    Arc::make_mut(&mut gossip.log[0]).update.op = op;
+
+    // The levels are added to the bytes, because encoding them would overflow the stack.
+    let messages =
+        [(client, Message::Update(request)), (peer, reply), (peer, Message::Gossip(gossip))];
+    messages.map(|(sender, message)| {
+        let bytes = codec().encode(sender, &Packet::Message(message)).unwrap();
+        let at = bytes.windows(two_levels.len()).position(|part| part == two_levels).unwrap();
+        [&bytes[..at], &level.repeat(levels - 2), &bytes[at..]].concat()
+    })
+}

@@ -201,7 +201,8 @@ impl Link {
         let deadline = Instant::now() + wait;
         while let Some(left) = deadline.checked_duration_since(Instant::now()) {
             if let Ok(Some((_, bytes))) = self.transport.receive(left)
-                && let Ok((_, Packet::ConfigurationReply(reply))) = self.codec.decode(&bytes)
+                && let Ok((_, Packet::ConfigurationReply(reply))) =
+                    self.codec.decode_untrusted(&bytes)
             {
                 return Some(reply);
             }

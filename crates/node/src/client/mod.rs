@@ -74,10 +74,11 @@ use self::{
 use crate::{
     client::lease::HeldLease,
     protocol::{FrontEndState, Message, Request},
-    transport::Link,
+    transport::{Address, KeyRole, Link},
     wire::{
         Codec, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Relay, SessionError,
         SessionToken, Since, Status, SubscribeError, TokenTime, Unreadable, description,
+        payload::Kind,
     },
 };
 use chinwag_proto::{
@@ -327,8 +328,19 @@ impl Session {
     }
 
     /// Handles a message that a member or a read replica has sent from the address `from`.
-    pub fn handle_message_from(&mut self, now: Duration, from: SocketAddr, bytes: &[u8]) {
-        self.on_bytes(now, Some(from), bytes);
+    pub fn handle_message_from(&mut self, now: Duration, from: impl Into<Address>, bytes: &[u8]) {
+        let from = from.into();
+        if !self.is_too_long(from, bytes) {
+            self.on_bytes(now, Some(from.socket), bytes);
+        }
+    }
+
+    /// Returns whether a read replica has sent more than the longest answer, which could take many times its
+    /// size in memory. Members may send more, because they get a higher `value_bytes_max` before the clients.
+    fn is_too_long(&self, from: Address, bytes: &[u8]) -> bool {
+        from.key.role == KeyRole::ReadReplica
+            && bytes.len() > self.setup.codec.answer_bytes_max()
+            && Kind::peek(bytes) != Some(Kind::BackupChunk)
     }
 
     fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
@@ -911,12 +923,16 @@ impl Session {
 
     /// Decodes a reply to a packet that the caller has sent itself. Also returns the id under which this
     /// session knows the sender.
-    pub fn decode(&self, from: SocketAddr, bytes: &[u8]) -> Option<(ReplicaId, Packet)> {
+    pub fn decode(&self, from: Address, bytes: &[u8]) -> Option<(ReplicaId, Packet)> {
+        if self.is_too_long(from, bytes) {
+            return None;
+        }
+
         let (header, packet) = self.setup.codec.decode_with_header(bytes).ok()?;
         let Header { sender: Sender::Replica(id), generation, .. } = header else { return None };
 
         let directory = self.replicas.directory();
-        let sender = directory.sender(MemberName { id, generation }, Some(from))?;
+        let sender = directory.sender(MemberName { id, generation }, Some(from.socket))?;
         Some((directory.id_of(sender)?, packet))
     }
 

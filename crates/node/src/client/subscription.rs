@@ -11,7 +11,6 @@ use crate::{
     client::{
         ClientError, Completion, Contact, OperationId, Output, Replicas, Route, SessionParts,
     },
-    protocol::ErasedService,
     wire::{
         Claim, Codec, Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll,
         PollError, PollResult, SessionError, SessionToken,
@@ -21,7 +20,6 @@ use chinwag_proto::{
     Refusal,
     causal::{RequestId, Timestamp},
     membership::Timeline,
-    storage::encoding,
 };
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -250,8 +248,8 @@ impl Subscription {
 
         let notification: Notification = match result {
             PollResult::Served | PollResult::ServedInIsolation => {
-                let decode = || encoding::decode::<ErasedService, _>(rest);
-                cx.setup.codec.service.scope(decode).map_err(ClientError::UnreadableAnswer)?
+                Notification::decode(cx.setup.codec.service, rest)
+                    .map_err(ClientError::UnreadableAnswer)?
             }
             PollResult::Failed(PollError::AnswerTooLarge { bytes }) => {
                 return Err(ClientError::AnswerTooLarge { bytes });

@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{
     protocol::Message,
-    transport::Address,
+    transport::{Address, KeyRole},
     wire::{
-        AuditMessage, Chunk, ConfigurationReply, DecodeError, Header, LinkError, Losses, Packet,
-        Relay, Requester, Schema, description, payload,
+        AuditMessage, Chunk, ConfigurationReply, DecodeError, Direction, Header, LinkError, Losses,
+        Packet, Relay, Requester, Schema, UNTRUSTED_PEER_BYTES_MAX, description, payload,
     },
 };
 use chinwag_proto::{
@@ -43,8 +43,24 @@ impl Host {
         would_overtake: bool,
     ) -> Result<(), HostError> {
         let now = self.cx.now;
-        let dropped = match self.cx.outbox.codec().decode_with_header(bytes) {
-            decoded if self.configuration.settings.revoked.contains(&from.key.id) => {
+        let is_revoked = self.configuration.settings.revoked.contains(&from.key.id);
+        let is_untrusted = is_revoked || is_untrusted_peer(from, bytes);
+
+        // The decoder trusts the messages of members: it does not limit their nesting, and can allocate many
+        // times their size. So the key must choose the limits before anything is decoded.
+        if is_untrusted && bytes.len() > UNTRUSTED_PEER_BYTES_MAX {
+            self.cx.observer.dropped(DropReason::NotPermitted);
+            return Ok(());
+        }
+        let codec = self.cx.outbox.codec();
+        let decoded = if is_untrusted {
+            codec.decode_untrusted(bytes)
+        } else {
+            codec.decode_with_header(bytes)
+        };
+
+        let dropped = match decoded {
+            decoded if is_revoked => {
                 if let Ok((header, packet)) = &decoded {
                     self.notify_revoked(Envelope { now, header, from, bytes }, packet)?;
                 }
@@ -62,6 +78,9 @@ impl Host {
             Ok((header, packet)) => {
                 self.on_packet(Envelope { now, header: &header, from, bytes }, packet)?
             }
+            // This sender may send no data of the service, and the search for the cause of the error would
+            // decode them again without the limit.
+            Err(DecodeError::Data) if is_untrusted => Some(DropReason::NotPermitted),
             Err(error) => self.on_undecodable(from, bytes, error),
         };
 
@@ -487,6 +506,17 @@ impl Host {
     fn pull_audit_target(&mut self, target: Option<&Timestamp>) {
         if let Some(target) = target {
             self.peers.on_dependencies(target, self.cx.machine.durable().replica_ts());
+        }
+    }
+}
+
+/// Returns whether a message is no request, although its key does not permit acting as a member. Requests
+/// have limits of their own, which are the same for all keys.
+fn is_untrusted_peer(from: Address, bytes: &[u8]) -> bool {
+    match from.key.role {
+        KeyRole::Member | KeyRole::Operator => false,
+        KeyRole::Client | KeyRole::ReadReplica => {
+            payload::Kind::peek(bytes).is_some_and(|kind| kind.direction() != Direction::ToReplica)
         }
     }
 }

@@ -3,7 +3,7 @@
 //! The process does not know the cluster or its service yet. These messages therefore begin with only their
 //! kind instead of a full header, and need no [`Codec`](super::Codec).
 
-use super::payload::Kind;
+use super::{payload::Kind, reply_outline};
 use chinwag_proto::{
     causal::{ReplicaId, Timestamp},
     membership::Configuration,
@@ -65,6 +65,6 @@ pub(crate) fn reply(description: &Description) -> Vec<u8> {
 /// Returns the content of a reply, or `None` for any other message.
 pub fn read_reply(bytes: &[u8]) -> Option<Description> {
     let (Kind::Description, content) = take_from_bytes(bytes).ok()? else { return None };
-    let (description, _) = take_from_bytes::<Description>(content).ok()?;
+    let (description, _) = reply_outline::take::<Description>(content).ok()?;
     description.configuration.is_sound().then_some(description)
 }

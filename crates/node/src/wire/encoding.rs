@@ -210,13 +210,32 @@ impl Codec {
     }
 
     /// Reads one packet. Never panics, and allocates in proportion to the length of the input.
+    ///
+    /// The nesting of a message between replicas has no limit in the compact encoding. Unless such a message
+    /// comes from a member, use [`Codec::decode_untrusted`].
     pub fn decode(&self, bytes: &[u8]) -> Result<(Sender, Packet), DecodeError> {
         self.decode_with_header(bytes).map(|(header, packet)| (header.sender, packet))
     }
 
     /// Reads one packet as [`Codec::decode`] does, and returns it with its whole header.
     pub fn decode_with_header(&self, bytes: &[u8]) -> Result<(Header, Packet), DecodeError> {
+        let (header, reader) = self.read_header(bytes)?;
+        self.read_payload(header, reader)
+    }
+
+    /// Reads one packet as [`Codec::decode_with_header`] does, but limits its nesting like that of a request,
+    /// whatever its kind. No input can then overflow the stack.
+    pub fn decode_untrusted(&self, bytes: &[u8]) -> Result<(Header, Packet), DecodeError> {
         let (header, mut reader) = self.read_header(bytes)?;
+        reader.limit_nesting();
+        self.read_payload(header, reader)
+    }
+
+    fn read_payload(
+        &self,
+        header: Header,
+        mut reader: Reader<'_>,
+    ) -> Result<(Header, Packet), DecodeError> {
         let packet = payload::read(self, &mut reader, header.sender, header.kind)?;
         reader.end()?;
         Ok((header, packet))
@@ -251,8 +270,10 @@ impl Codec {
 
         reader.set_types(theirs, is_changed);
         reader.set_ordered(true);
-        if is_request {
-            reader.limit_nesting();
+        match header.kind.direction() {
+            Direction::ToReplica => reader.limit_nesting(),
+            Direction::ToClient => reader.limit_nesting_of_reply(),
+            Direction::BetweenReplicas => {}
         }
         Ok((header, reader))
     }

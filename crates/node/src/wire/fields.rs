@@ -13,12 +13,12 @@
 pub(crate) use crate::wire::{DecodeError, EncodeError};
 use crate::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, LogRecord, ServiceVTable, Update},
-    wire::Schema,
+    wire::{Schema, reply_outline},
 };
 use chinwag_proto::{
     causal::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp},
     membership::{MEMBERS_MAX, Membership},
-    service::ServiceTypes,
+    service::{Encoding, ServiceTypes},
     storage::encoding::{Append, DataError, Origin, take_from_bytes},
 };
 use chinwag_service::dynamic::erased::{EarlierVersion, Erased, Part};
@@ -214,10 +214,18 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Refuses deeply nested data from here on. This is only for requests, because a record that one replica
-    /// has accepted must be readable everywhere.
+    /// Refuses deeply nested data from here on. This is not for the messages of members, because a record
+    /// that one replica has accepted must be readable everywhere.
     pub fn limit_nesting(&mut self) {
         self.origin = Origin::Client;
+    }
+
+    /// Refuses the data of a reply if they could overflow the stack. The compact encoding needs the limit of
+    /// requests for this, while the self-describing one has a limit for all data.
+    pub fn limit_nesting_of_reply(&mut self) {
+        if self.service.encoding == Encoding::Compact {
+            self.limit_nesting();
+        }
     }
 
     /// Returns the cause of a [`DecodeError::Data`].
@@ -288,6 +296,8 @@ impl<'a> Reader<'a> {
         match self.types().version.cmp(&service.version) {
             Ordering::Less => Err(DecodeError::ServiceVersion),
             Ordering::Equal => self.own_data(),
+            // Any sender can claim a later version, so that must not lift the limit on nesting.
+            Ordering::Greater if self.origin == Origin::Client => self.own_data(),
             Ordering::Greater => self.data(|bytes, _| service.take(bytes, Origin::LaterVersion)),
         }
     }
@@ -311,6 +321,13 @@ impl<'a> Reader<'a> {
         })?;
 
         self.rest = &self.rest[allowed.len() - unused.len()..];
+        Ok(value)
+    }
+
+    /// Decodes the outline of a reply, within the limit of `reply_outline.rs`.
+    pub fn take_reply_outline<T: DeserializeOwned>(&mut self) -> Result<T, DecodeError> {
+        let (value, rest) = reply_outline::take(self.rest)?;
+        self.rest = rest;
         Ok(value)
     }
 

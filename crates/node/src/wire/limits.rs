@@ -15,6 +15,10 @@ pub const VALUE_BYTES_RANGE: RangeInclusive<usize> = 16 << 10..=8 << 20;
 pub const MESSAGE_BYTES_MAX: usize =
     ANSWER_VALUES * (*VALUE_BYTES_RANGE.end() + REQUEST_BYTES_EXTRA);
 
+/// Maximum size of a message from a peer whose key is revoked or belongs to a read replica, in bytes. Such a
+/// peer needs only polls, requests for snapshots and heartbeats, which have at most two timestamps.
+pub const UNTRUSTED_PEER_BYTES_MAX: usize = 1 << 10;
+
 /// The bytes that a request may use in addition to its value, for a key, the timestamp and the headers.
 const REQUEST_BYTES_EXTRA: usize = 4 << 10;
 

@@ -42,6 +42,7 @@ mod poll;
 mod read_replicas;
 mod reconfiguration;
 mod relay;
+mod reply_outline;
 mod schema;
 pub(crate) mod signature;
 mod status;
@@ -66,7 +67,9 @@ pub use error::{DecodeError, EncodeError, StateError};
 pub use fields::COUNT_MAX;
 pub use flow::{Flow, Origins};
 pub use header::{Header, InstanceId};
-pub use limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE};
+pub use limits::{
+    MESSAGE_BYTES_MAX, UNTRUSTED_PEER_BYTES_MAX, VALUE_BYTES_DEFAULT, VALUE_BYTES_RANGE,
+};
 pub use link_error::{LOST_PEERS_MAX, LinkError, LostPeer, SLOW_DISK_REMEDY};
 pub use names::Names;
 pub use notification::{

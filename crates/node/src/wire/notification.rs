@@ -4,11 +4,17 @@
 //! A *cursor* ([`WatchCursor`]) records how far a subscriber has read.
 
 use crate::{
-    protocol::ErasedService,
+    protocol::{ErasedService, ServiceVTable},
     wire::{POLL_QUERY_BYTES_MAX, SessionError, SessionToken, WatchCursor},
 };
-use chinwag_proto::{causal::RequestId, service::Service, storage::encoding::DataError};
+use chinwag_proto::{
+    causal::RequestId,
+    service::{Encoding, Service},
+    storage::encoding::{self, DataError, Origin},
+};
+use chinwag_service::dynamic::erased::{Erased, Part};
 use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
 use std::sync::Arc;
 
 /// A subscriber is told its new cursor after at least this number of updates that do not concern it.
@@ -82,6 +88,26 @@ impl Notification {
         }
     }
 
+    /// Decodes the notification in the reply to a poll. No input can overflow the stack.
+    pub(crate) fn decode(service: &'static ServiceVTable, bytes: &[u8]) -> Result<Self, DataError> {
+        if service.encoding == Encoding::SelfDescribing {
+            return service.scope(|| encoding::decode::<ErasedService, _>(bytes));
+        }
+
+        // In the compact encoding, the operations and the answer are byte strings. Their `Deserialize` does
+        // not limit the nesting, because it also reads checkpoints, so decode them in a second step.
+        type Fields = (NotificationKind, Vec<(RequestId, ByteBuf)>, Option<ByteBuf>, WatchCursor);
+        let (kind, encoded_updates, answer, cursor) =
+            service.scope(|| encoding::decode::<ErasedService, Fields>(bytes))?;
+
+        let mut updates = Vec::new();
+        for (id, op) in encoded_updates {
+            updates.push(SeenUpdate { id, op: Arc::new(decode_part(service, &op)?) });
+        }
+        let answer = answer.map(|answer| decode_part(service, &answer)).transpose()?;
+        Ok(Self { kind, updates, answer, cursor })
+    }
+
     /// Returns the notification that the replica has lost or regained contact with a quorum.
     pub(crate) fn contact_changed(is_isolated: bool, cursor: WatchCursor) -> Self {
         let kind =
@@ -115,7 +141,10 @@ pub enum SubscribeError {
     )]
     TooMany,
     /// The query of a subscriber in another process is too large. The message names the limit.
-    #[error("the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes")]
+    #[error(
+        "the query of a subscription can have at most {POLL_QUERY_BYTES_MAX} bytes: watch fewer keys, or a \
+         prefix"
+    )]
     QueryTooLarge,
     /// The service allows no subscription to this query. The text gives the reason and a remedy.
     #[error("{0}")]
@@ -123,4 +152,41 @@ pub enum SubscribeError {
     /// The query cannot be encoded and decoded again.
     #[error("the query cannot be encoded: {0}")]
     Encoding(DataError),
+}
+
+/// Decodes an operation or an answer, with the nesting limit of a request.
+fn decode_part<P: Part>(
+    service: &'static ServiceVTable,
+    bytes: &[u8],
+) -> Result<Erased<P>, DataError> {
+    let (part, rest) = service.take(bytes, Origin::Client)?;
+    if rest.is_empty() { Ok(part) } else { Err(DataError::new("extra bytes follow the data")) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::wire::{ClusterId, Codec, ResumePoint};
+    use chinwag_proto::{causal::ClientId, membership::Membership};
+    use chinwag_service::store::{Store, StoreOp};
+
+    #[test]
+    fn deeply_nested_notification_is_refused() {
+        let service = ServiceVTable::for_service::<Store>();
+        let batch = |changes| StoreOp::Batch { conditions: Vec::new(), changes };
+        let two_levels = encoding::encode::<Store, _>(&batch(vec![batch(Vec::new())])).unwrap();
+        let (level, innermost) = two_levels.split_at(two_levels.len() / 2);
+        let id = RequestId { client: ClientId(1), serial: Default::default() };
+        let codec = Codec::new(ClusterId(7), Membership::new(1), service);
+        let point = ResumePoint { ts: codec.membership.zero(), answer: 0, last_key: None };
+        let cursor = WatchCursor::new(codec, &point);
+
+        let is_read = |levels| {
+            let op = ByteBuf::from([&level.repeat(levels), innermost].concat());
+            let fields = (NotificationKind::Changed, vec![(id, op)], None::<ByteBuf>, &cursor);
+            Notification::decode(service, &postcard::to_allocvec(&fields).unwrap()).is_ok()
+        };
+
+        assert_eq!([3, 100_000].map(is_read), [true, false]);
+    }
 }

@@ -172,8 +172,11 @@ pub(super) fn read_outline(
     let is_request = kind.direction() == Direction::ToReplica;
     ensure(is_request == matches!(sender, Sender::FrontEnd(_)), DecodeError::Sender)?;
 
-    let outline =
-        if is_request { reader.take_at_most(CLIENT_OUTLINE_BYTES_MAX)? } else { reader.take()? };
+    let outline = match kind.direction() {
+        Direction::ToReplica => reader.take_at_most(CLIENT_OUTLINE_BYTES_MAX)?,
+        Direction::ToClient => reader.take_reply_outline()?,
+        Direction::BetweenReplicas => reader.take()?,
+    };
     let found = match &outline {
         Outline::Message(message) => kind_of_message(message),
         Outline::ReadReplicaAnswer(..) => Kind::ToPeer,

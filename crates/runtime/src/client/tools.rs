@@ -52,10 +52,10 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             let wait = transfer.next_request_at().min(deadline).saturating_sub(now);
             let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
             let now = self.clock.now();
-            let chunk = match self.session.decode(at.socket, &bytes) {
+            let chunk = match self.session.decode(at, &bytes) {
                 Some((from, Packet::BackupChunk(chunk))) if from == replica => chunk,
                 _ => {
-                    self.session.handle_message_from(now, at.socket, &bytes);
+                    self.session.handle_message_from(now, at, &bytes);
                     continue;
                 }
             };
@@ -121,13 +121,13 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
             let wait = retry_at.min(end).saturating_sub(now);
             let Ok(Some((at, bytes))) = self.transport.receive(wait) else { continue };
-            match self.session.decode(at.socket, &bytes) {
+            match self.session.decode(at, &bytes) {
                 Some((from, Packet::ValueReport(reply_round, report))) => {
                     if reply_round == round && unanswered.remove(&from).is_some() {
                         reports.insert(from, report);
                     }
                 }
-                _ => self.session.handle_message_from(self.clock.now(), at.socket, &bytes),
+                _ => self.session.handle_message_from(self.clock.now(), at, &bytes),
             }
         }
         reports

@@ -15,6 +15,7 @@ use crate::{
         fixtures::{COUNTER, add, total},
     },
     storage::MemoryStorage,
+    transport::SenderKey,
     wire::{Claim, ClusterId, Losses, ResumePoint, WatchCursor},
 };
 use chinwag_proto::{
@@ -610,4 +611,20 @@ fn earlier_update_of_a_lost_session_ends_and_hides_nothing() {
 
     assert!(session.poll_completion().unwrap().result.is_ok());
     assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+}
+
+#[test]
+fn read_replica_cannot_send_more_than_an_answer() {
+    let session = session(Some(1));
+    let codec = session.setup.codec;
+    let id = RequestId { client: ClientId(1), serial: Default::default() };
+    let reply = Packet::PollReply { id, result: vec![0; codec.answer_bytes_max()] };
+    let bytes = codec.encode(Sender::Replica(ReplicaId(0)), &reply).unwrap();
+
+    let is_decoded = |role| {
+        let from = Address { key: SenderKey { id: 1, role }, ..address(1).into() };
+        session.decode(from, &bytes).is_some()
+    };
+
+    assert_eq!([KeyRole::Member, KeyRole::ReadReplica].map(is_decoded), [true, false]);
 }
