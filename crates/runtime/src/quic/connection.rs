@@ -43,7 +43,8 @@ const STREAM_WINDOW_BYTES: u32 = 16 << 20;
 /// The bytes in flight that flow control permits in all streams together.
 pub(super) const WINDOW_BYTES: u32 = 64 << 20;
 
-/// The flow control window that a replica gives a client in each direction, not counting long messages.
+/// The flow control window that a replica gives a client or an untrusted peer in each direction, not
+/// counting long messages.
 const CLIENT_WINDOW_BYTES: usize = 64 << 10;
 
 /// A client that has sent this number of messages gets a wider window, if enough memory is free.
@@ -108,7 +109,8 @@ struct LivenessCheck {
 
 /// Returns the settings of QUIC for connections with this kind of other end.
 pub(super) fn settings(remote: Remote, congestion: CongestionControl) -> Arc<TransportConfig> {
-    let window = if remote == Remote::Client { window(CLIENT_WINDOW_BYTES) } else { WINDOW_BYTES };
+    // A window cannot be taken back, so a replica grants a wide one only when it has seen a member's key.
+    let window = if remote == Remote::Replica { WINDOW_BYTES } else { window(CLIENT_WINDOW_BYTES) };
     let mut settings = TransportConfig::default();
     settings
         .max_concurrent_bidi_streams(VarInt::default())
@@ -165,7 +167,7 @@ impl Connection {
 
     /// Passes the queued messages to QUIC.
     pub fn write(&mut self) {
-        if self.remote == Remote::Client {
+        if self.remote == Remote::Client || self.streams.is_untrusted_peer() {
             // Long messages are already charged to the memory limit, so the windows can grow by their size.
             let sending = self.window_bytes + self.streams.sending_bytes(None);
             let receiving = self.window_bytes + self.streams.receiving_bytes();

@@ -8,6 +8,9 @@
 //! connection, so each message carries a session number. A *channel* combines the numbers of a connection and
 //! a session, and tells a replica where to send a reply. `tls/key_ring.rs` explains rings, root keys and the
 //! primary key.
+//!
+//! An *untrusted peer* has a key that is revoked or belongs to a read replica. Such peers can open only a
+//! limited number of connections, and send only short messages on them.
 
 use super::{
     TransportDrop,
@@ -23,7 +26,7 @@ use crate::{
     tls::KeyFile,
 };
 use chinwag_node::{
-    transport::{Address, CongestionControl, Delays, Link, canonical, machine_address},
+    transport::{Address, CongestionControl, Delays, KeyRole, Link, canonical, machine_address},
     wire::{
         Direction, LinkError, MESSAGE_BYTES_MAX,
         payload::{Kind, is_notice},
@@ -54,6 +57,11 @@ const HANDSHAKES_MAX: usize = 512;
 
 /// Maximum number of connections to peers with revoked keys. They stay open only to tell those peers to stop.
 pub const REVOKED_CONNECTIONS_MAX: usize = 4;
+
+/// Maximum number of connections to peers with the keys of read replicas: about twice as many as one member
+/// serves, because a restarted read replica leaves its old connection behind. The tests use a lower number,
+/// which they can reach.
+pub const READ_REPLICA_CONNECTIONS_MAX: usize = if cfg!(test) { 8 } else { 2_048 };
 
 /// Once this many handshakes are unfinished, a new caller must first validate its address (QUIC's `Retry`).
 const HANDSHAKES_WITHOUT_RETRY_MAX: usize = 64;
@@ -113,6 +121,7 @@ pub(super) struct Endpoint {
     /// later, as most do.
     timers: BTreeSet<(Instant, ConnectionHandle)>,
     client_memory: SharedMemory,
+    untrusted_peer_memory: SharedMemory,
     last_number: u32,
     read_buffer: Option<ReadBuffer>,
     write_buffer: Vec<u8>,
@@ -238,6 +247,7 @@ impl Endpoint {
             changed: BTreeSet::new(),
             timers: BTreeSet::new(),
             client_memory: Arc::default(),
+            untrusted_peer_memory: Arc::default(),
             last_number: 0,
             read_buffer: None,
             write_buffer: Vec::new(),
@@ -530,7 +540,7 @@ impl Endpoint {
     /// checks the sender's role.
     fn deliver(&self, handle: ConnectionHandle, arrival: Arrival) -> Result<(), TransportDrop> {
         let (session, bytes) = arrival?;
-        let Connection { remote, address, number, holder, .. } =
+        let Connection { remote, address, number, holder, streams, .. } =
             &self.connections[&handle].connection;
         let holder = holder.as_ref().ok_or(TransportDrop::NotAllowed)?;
 
@@ -548,7 +558,12 @@ impl Endpoint {
 
         let receiver = self.sessions.get(&receiver).ok_or(TransportDrop::NoConnection)?;
         let from = Address { socket: *address, channel, key: holder.key };
-        if receiver.inbox.push(from, bytes) { Ok(()) } else { Err(TransportDrop::QueueFull) }
+        let is_queued = if streams.is_untrusted_peer() {
+            receiver.inbox.push_untrusted(from, bytes)
+        } else {
+            receiver.inbox.push(from, bytes)
+        };
+        if is_queued { Ok(()) } else { Err(TransportDrop::QueueFull) }
     }
 
     // ---- the beginning and the end of connections ----
@@ -627,11 +642,35 @@ impl Endpoint {
         // Peers do not share the clients' memory budget, because clients could otherwise crowd out gossip.
         let total =
             if client_limits.is_some() { Arc::clone(&self.client_memory) } else { Arc::default() };
-        let limits = Limits { message_bytes_max, has_gossip: remote == Remote::Peer };
+        let limits = Limits {
+            message_bytes_max,
+            has_gossip: remote == Remote::Peer,
+            is_untrusted_peer: false,
+        };
         Streams::new(limits, total)
     }
 
-    /// Authorises a caller whose handshake has finished. If it is a peer, raises its limits.
+    /// Gives a new connection with a peer the limits of the peer's key, whichever end has dialed.
+    fn set_peer_limits(&mut self, handle: ConnectionHandle) {
+        let connection = &self.connections[&handle].connection;
+        let is_untrusted_peer = self.is_revoked(connection) || is_read_replica(connection);
+        let total = if is_untrusted_peer {
+            Arc::clone(&self.untrusted_peer_memory)
+        } else {
+            Arc::default()
+        };
+        let limits =
+            Limits { message_bytes_max: MESSAGE_BYTES_MAX, has_gossip: true, is_untrusted_peer };
+
+        let connection = self.connection(handle);
+        connection.streams = Streams::new(limits, total);
+        if !is_untrusted_peer {
+            connection.quic.set_send_window(WINDOW_BYTES.into());
+            connection.quic.set_receive_window(WINDOW_BYTES.into());
+        }
+    }
+
+    /// Authorises a caller whose handshake has finished, and notes whether it is a peer.
     fn admit(&mut self, handle: ConnectionHandle) -> Result<(), Rejection> {
         let Connection { quic, holder, .. } = &self.connections[&handle].connection;
         let hello = Hello::read(quic.crypto_session().handshake_data());
@@ -641,12 +680,7 @@ impl Endpoint {
         self.keys.tls.admit(&hello, holder, &self.revoked)?;
 
         if hello.caller == Caller::Peer {
-            let streams = self.streams(Remote::Peer);
-            let connection = self.connection(handle);
-            connection.remote = Remote::Peer;
-            connection.streams = streams;
-            connection.quic.set_send_window(WINDOW_BYTES.into());
-            connection.quic.set_receive_window(WINDOW_BYTES.into());
+            self.connection(handle).remote = Remote::Peer;
         }
         Ok(())
     }
@@ -660,6 +694,9 @@ impl Endpoint {
             return self.connection(handle).reject(now, rejection);
         }
 
+        if self.connection(handle).remote == Remote::Peer {
+            self.set_peer_limits(handle);
+        }
         let connection = self.connection(handle);
         connection.streams.open(&mut connection.quic);
         if self.has_untrusted_key(&self.connections[&handle].connection) {
@@ -675,8 +712,8 @@ impl Endpoint {
             self.clients.insert(number, handle);
             return;
         }
-        if self.is_revoked(&self.connections[&handle].connection) {
-            self.make_room_for_revoked(now, handle);
+        if self.connection(handle).streams.is_untrusted_peer() {
+            self.evict_untrusted_peers(now, Some(handle));
         }
 
         // A route forgets the connection that it is dialing when the primary key changes. Such a connection
@@ -695,15 +732,45 @@ impl Endpoint {
         }
     }
 
-    /// Evicts another connection with a revoked key if `new` would exceed [`REVOKED_CONNECTIONS_MAX`].
-    fn make_room_for_revoked(&mut self, now: Instant, new: ConnectionHandle) {
-        let revoked = self.connections.iter().filter(|(other, Entry { connection, .. })| {
-            **other != new && !connection.quic.is_closed() && self.is_revoked(connection)
-        });
-        let others: Vec<_> = revoked.map(|(other, _)| *other).collect();
-        if others.len() >= REVOKED_CONNECTIONS_MAX {
-            self.evict(now, others);
+    /// Evicts the connections beyond [`REVOKED_CONNECTIONS_MAX`] and [`READ_REPLICA_CONNECTIONS_MAX`], but
+    /// never the `new` one.
+    fn evict_untrusted_peers(&mut self, now: Instant, new: Option<ConnectionHandle>) {
+        let mut revoked = Vec::new();
+        let mut read_replicas = Vec::new();
+        for (handle, Entry { connection, .. }) in &self.connections {
+            if connection.streams.is_untrusted_peer() && !connection.quic.is_closed() {
+                let group =
+                    if self.is_revoked(connection) { &mut revoked } else { &mut read_replicas };
+                group.push(*handle);
+            }
         }
+
+        for (group, limit) in
+            [(revoked, REVOKED_CONNECTIONS_MAX), (read_replicas, READ_REPLICA_CONNECTIONS_MAX)]
+        {
+            for _ in limit..group.len() {
+                let others = group.iter().copied().filter(|handle| Some(*handle) != new);
+                self.evict(now, self.of_busiest_key(others));
+            }
+        }
+    }
+
+    /// Returns the open connections of the key that has the most of them among `candidates`. Evicting from
+    /// these keeps a stolen key from displacing the holders of other keys.
+    fn of_busiest_key(
+        &self,
+        candidates: impl Iterator<Item = ConnectionHandle>,
+    ) -> Vec<ConnectionHandle> {
+        let mut by_key = BTreeMap::<KeyId, Vec<_>>::new();
+        for handle in candidates {
+            if let Some(Entry { connection, .. }) = self.connections.get(&handle)
+                && let Some(holder) = &connection.holder
+                && !connection.quic.is_closed()
+            {
+                by_key.entry(holder.key.id).or_default().push(handle);
+            }
+        }
+        by_key.into_values().max_by_key(Vec::len).unwrap_or_default()
     }
 
     /// Returns whether a new connection to a peer takes the place of the current one.
@@ -819,6 +886,15 @@ impl Endpoint {
     pub fn set_revoked(&mut self, now: Instant, keys: &BTreeSet<KeyId>) {
         self.revoked.clone_from(keys);
         self.close_untrusted(now);
+
+        // The holder of a key may have opened any number of connections before its revocation.
+        for Entry { connection, .. } in self.connections.values_mut() {
+            let is_revoked = connection.holder.iter().any(|holder| keys.contains(&holder.key.id));
+            if is_revoked && connection.remote == Remote::Peer {
+                connection.streams.distrust();
+            }
+        }
+        self.evict_untrusted_peers(now, None);
     }
 
     /// Returns why the replica at this address refused the last connection, until a new handshake begins.
@@ -892,6 +968,10 @@ impl Route {
         self.waiting_bytes = 0;
         mem::take(&mut self.waiting)
     }
+}
+
+fn is_read_replica(connection: &Connection) -> bool {
+    connection.holder.iter().any(|holder| holder.key.role == KeyRole::ReadReplica)
 }
 
 fn caller(remote: Remote) -> Caller {

@@ -31,6 +31,10 @@ const SENDER_BYTES_MAX: usize = INBOX_BYTES_MAX / 2;
 /// Each message is charged at least this many bytes, which limits a queue to 16,384 messages.
 const MESSAGE_BYTES_MIN: usize = 4 << 10;
 
+/// How many messages a connection of an untrusted peer can have in one budget. A read replica waits for each
+/// answer, so only a flood needs more, and that would displace the heartbeats and votes of the members.
+pub(super) const UNTRUSTED_MESSAGES_MAX: usize = 4;
+
 /// How many queued messages [`Inbox::pop_read`] searches for a read, which bounds the cost of the search.
 const SEARCHED_MESSAGES_MAX: usize = 256;
 
@@ -71,13 +75,13 @@ fn sender(from: Address) -> Sender {
 
 impl Budget {
     /// Counts a message. Returns false if it exceeds a limit.
-    fn take(&mut self, from: Address, message: &[u8]) -> bool {
+    fn take(&mut self, from: Address, message: &[u8], sender_bytes_max: usize) -> bool {
         let size = message.len().max(MESSAGE_BYTES_MIN);
         if self.bytes + size > INBOX_BYTES_MAX {
             return false;
         }
         let held = self.bytes_by_sender.entry(sender(from)).or_default();
-        if *held >= SENDER_BYTES_MAX {
+        if *held >= sender_bytes_max {
             return false;
         }
 
@@ -132,8 +136,18 @@ impl fmt::Debug for InProcess {
 impl Inbox {
     /// Adds a message. Returns false if it exceeds a limit.
     pub fn push(&self, from: Address, bytes: Vec<u8>) -> bool {
+        self.push_within(from, bytes, SENDER_BYTES_MAX)
+    }
+
+    /// Adds a message of a peer whose key is revoked or belongs to a read replica. Returns false if it
+    /// exceeds a limit.
+    pub fn push_untrusted(&self, from: Address, bytes: Vec<u8>) -> bool {
+        self.push_within(from, bytes, UNTRUSTED_MESSAGES_MAX * MESSAGE_BYTES_MIN)
+    }
+
+    fn push_within(&self, from: Address, bytes: Vec<u8>, sender_bytes_max: usize) -> bool {
         let mut state = lock(&self.0);
-        if !state.budget(Lane::of(from, &bytes)).take(from, &bytes) {
+        if !state.budget(Lane::of(from, &bytes)).take(from, &bytes, sender_bytes_max) {
             return false;
         }
         let since = state.clock.now();

@@ -10,7 +10,7 @@
 
 use super::TransportDrop;
 use bytes::Bytes;
-use chinwag_node::wire::payload::is_gossip;
+use chinwag_node::wire::{UNTRUSTED_PEER_BYTES_MAX, payload::is_gossip};
 use quinn_proto::{Connection, Dir, ReadError, StreamEvent, StreamId, VarInt, WriteError};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,7 +30,8 @@ pub(super) const SHORT_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of the messages that one connection sends and receives concurrently, in bytes.
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
 
-/// Maximum size of the queued and the long messages of all clients at one replica, in bytes.
+/// Maximum size of the queued and the long messages of all clients at one replica, in bytes. All untrusted
+/// peers together have a second budget of this size.
 pub(super) const CLIENT_BYTES_MAX: usize = 256 << 20;
 
 /// The bytes that a client's connection can use even if others have exhausted [`CLIENT_BYTES_MAX`].
@@ -73,6 +74,10 @@ pub(super) struct Streams {
 pub(super) struct Limits {
     pub message_bytes_max: usize,
     pub has_gossip: bool,
+    /// Whether the other end is a peer whose key is revoked or belongs to a read replica. Its messages above
+    /// [`UNTRUSTED_PEER_BYTES_MAX`] are skipped. They must not end the connection, because a removed member
+    /// can still have a backlog of gossip, and needs the connection to learn of its removal.
+    pub is_untrusted_peer: bool,
 }
 
 #[derive(Default)]
@@ -98,6 +103,8 @@ struct Incoming {
     header: Option<(u32, usize)>,
     /// The header so far, and afterwards the message so far.
     bytes: Vec<u8>,
+    /// The bytes of a skipped message that are still to come.
+    bytes_to_skip: usize,
 }
 
 /// Accounts for the bytes that a connection holds. Dropping this value returns them to the shared budget.
@@ -116,6 +123,15 @@ impl Streams {
             memory: Memory { used: 0, total },
             limits,
         }
+    }
+
+    /// Applies the limits of an untrusted peer to all further messages.
+    pub fn distrust(&mut self) {
+        self.limits.is_untrusted_peer = true;
+    }
+
+    pub fn is_untrusted_peer(&self) -> bool {
+        self.limits.is_untrusted_peer
     }
 
     /// Opens the two ordered streams, before any other one.
@@ -250,12 +266,13 @@ impl Streams {
         let mut stream = quic.recv_stream(id);
         let Ok(mut chunks) = stream.read(true) else { return Ok(()) };
 
-        let limit = self.limits.bytes_max_on(id);
         let mut refused = None;
         let has_ended = loop {
             match chunks.next(usize::MAX) {
                 Ok(Some(chunk)) => {
-                    refused = incoming.add(&chunk.bytes, limit, &mut self.memory, arrivals).err();
+                    refused = incoming
+                        .add(&chunk.bytes, self.limits, id, &mut self.memory, arrivals)
+                        .err();
                     if refused.is_some() {
                         break true;
                     }
@@ -319,15 +336,20 @@ impl Limits {
 
 impl Incoming {
     /// Appends the next bytes of the stream, and adds the completed messages to `arrivals`. Fails if a header
-    /// announces a message that exceeds `length_max` or the free memory.
+    /// announces a message that exceeds its limit or the free memory.
     fn add(
         &mut self,
         mut bytes: &[u8],
-        length_max: usize,
+        limits: Limits,
+        id: StreamId,
         memory: &mut Memory,
         arrivals: &mut Vec<Arrival>,
     ) -> Result<(), TransportDrop> {
         loop {
+            let skipped = self.bytes_to_skip.min(bytes.len());
+            self.bytes_to_skip -= skipped;
+            bytes = &bytes[skipped..];
+
             let wanted = self.header.map_or(HEADER_BYTES, |(_, length)| length);
             let (part, rest) = bytes.split_at(bytes.len().min(wanted - self.bytes.len()));
             self.bytes.extend_from_slice(part);
@@ -346,8 +368,13 @@ impl Incoming {
             let (fields, _) = self.bytes.as_chunks();
             let [session, length] = [fields[0], fields[1]].map(u32::from_le_bytes);
             let length = length as usize;
-            if length > length_max {
+            if length > limits.bytes_max_on(id) {
                 return Err(TransportDrop::TooLarge);
+            }
+            if limits.is_untrusted_peer && length > UNTRUSTED_PEER_BYTES_MAX {
+                arrivals.push(Err(TransportDrop::NotAllowed));
+                *self = Self { bytes_to_skip: length, ..Self::default() };
+                continue;
             }
             if length > SHORT_BYTES_MAX && !memory.take(length) {
                 return Err(TransportDrop::QueueFull);

@@ -16,7 +16,7 @@ use crate::{
 use chinwag_node::{
     protocol::{Message, ServiceVTable},
     transport::{Address, CongestionControl, KeyRole, RESPONSE_TIMEOUT, Transport},
-    wire::{ClusterId, Codec, LinkError, Packet},
+    wire::{ClusterId, Codec, LinkError, Packet, payload::Kind},
 };
 use chinwag_proto::{
     Sender,
@@ -353,6 +353,76 @@ fn revoked_key_holds_only_a_few_connections() {
     assert_eq!(member.drops().get(&TransportDrop::ConnectionLimit), Some(&1));
 }
 
+#[test]
+fn read_replica_key_displaces_only_its_own_connections() {
+    let mut keys = Keys::new();
+    let mut honest = replica(keys.issue_as("edge", KeyRole::ReadReplica));
+    let stolen = keys.issue_as("stolen", KeyRole::ReadReplica);
+    let mut thieves =
+        [(); endpoint::READ_REPLICA_CONNECTIONS_MAX].map(|()| replica(stolen.clone()));
+    let mut member = replica(keys.replica_key());
+
+    for one in [&mut honest].into_iter().chain(&mut thieves) {
+        send(one, member.address(), pull());
+        receive(&mut member);
+    }
+
+    assert_eq!(member.drops().get(&TransportDrop::ConnectionLimit), Some(&1));
+    assert!(member.link(honest.address()).is_some_and(|link| link.window_bytes > 0));
+}
+
+#[test]
+fn revocation_ends_the_surplus_connections_of_a_peer() {
+    let mut keys = Keys::new();
+    let key = keys.issue_as("paris", KeyRole::Member);
+    let mut removed = [(); endpoint::REVOKED_CONNECTIONS_MAX + 2].map(|()| replica(key.clone()));
+    let mut member = replica(keys.replica_key());
+    for one in &mut removed {
+        send(one, member.address(), pull());
+        receive(&mut member);
+    }
+
+    member.set_revoked(&[removed[0].key().id].into());
+
+    assert_eq!(member.drops().get(&TransportDrop::ConnectionLimit), Some(&2));
+}
+
+/// The member dials here, so the limit does not depend on the admission of a caller. The short message
+/// follows the long one in the same stream.
+#[test]
+fn long_message_of_an_untrusted_peer_is_skipped() {
+    let gossip = |length| [vec![Kind::Gossip as u8], vec![0; length]].concat();
+
+    for role in [KeyRole::ReadReplica, KeyRole::Member] {
+        let mut keys = Keys::new();
+        let mut peer = replica(keys.issue_as("paris", role));
+        let mut member = replica(keys.replica_key());
+        send(&mut member, peer.address(), pull());
+        receive(&mut peer);
+        if role == KeyRole::Member {
+            member.set_revoked(&[peer.key().id].into());
+        }
+
+        send(&mut peer, member.address(), gossip(300_000));
+        send(&mut peer, member.address(), gossip(10));
+
+        assert_eq!(receive(&mut member).1.len(), gossip(10).len(), "{role}");
+    }
+}
+
+#[test]
+fn untrusted_peer_cannot_fill_the_inbox() {
+    let mut keys = Keys::new();
+    let mut peer = replica(keys.issue_as("edge", KeyRole::ReadReplica));
+    let member = replica(keys.replica_key());
+
+    for _ in 0..=inbox::UNTRUSTED_MESSAGES_MAX {
+        send(&mut peer, member.address(), pull());
+    }
+
+    wait_until(|| member.drops().contains_key(&TransportDrop::QueueFull));
+}
+
 /// An operator replaces a leaked ring by a new one from `keygen`, whose keys have the same numbers.
 #[test]
 fn new_secret_under_the_same_number_closes_connections() {
@@ -474,7 +544,11 @@ fn long_messages_free_their_memory_at_both_ends() {
 #[test]
 fn clients_have_a_common_limit_until_their_connections_end() {
     let total = Arc::default();
-    let limits = Limits { message_bytes_max: REQUEST_BYTES_MAX, has_gossip: false };
+    let limits = Limits {
+        message_bytes_max: REQUEST_BYTES_MAX,
+        has_gossip: false,
+        is_untrusted_peer: false,
+    };
     let [mut first, mut second, mut third] =
         [(); 3].map(|()| Streams::new(limits, Arc::clone(&total)).memory);
     let half = streams::CLIENT_BYTES_MAX / 2;
