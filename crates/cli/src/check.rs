@@ -263,11 +263,12 @@ impl Printer {
         }
     }
 
+    /// Prints a line without escaping it, because it has colours, and no text from a cluster.
     fn line(&self, text: &str) {
         if self.uses_stderr {
-            eprintln!("{text}");
+            output::line(&mut io::stderr(), format_args!("{}", output::rename_program(text)));
         } else {
-            println!("{text}");
+            output::line(&mut io::stdout(), format_args!("{text}"));
         }
     }
 

@@ -52,15 +52,16 @@
 // `logs.rs`.
 
 /// Prints a line like the standard macro, but does not panic if the output is closed, as in
-/// `chinwag status | head -1`. The command then still runs to its end.
+/// `chinwag status | head -1`. The command then still runs to its end. At a terminal, it escapes control
+/// characters.
 macro_rules! println {
-    ($($arguments:tt)*) => { $crate::output::line(&mut std::io::stdout(), format_args!($($arguments)*)) };
+    ($($arguments:tt)*) => { $crate::output::line(&mut $crate::output::stdout(), format_args!($($arguments)*)) };
 }
 /// Prints to standard error, with the name of this program in the commands that the text recommends.
 macro_rules! eprintln {
     ($($arguments:tt)*) => {{
         let text = $crate::output::rename_program(&format!($($arguments)*));
-        $crate::output::line(&mut std::io::stderr(), format_args!("{text}"))
+        $crate::output::line(&mut $crate::output::stderr(), format_args!("{text}"))
     }};
 }
 

@@ -1,10 +1,12 @@
-//! Writes output without panicking on a closed pipe, and puts the name of this program into help texts.
+//! Writes output without panicking on a closed pipe, escapes it for a terminal, and puts the name of this
+//! program into help texts.
 
 use crate::CliError;
 use clap::{Command, builder::StyledStr};
 use std::{
     fmt,
-    io::{ErrorKind, Write},
+    io::{self, ErrorKind, IsTerminal, Write},
+    mem,
     path::{Path, PathBuf},
     sync::OnceLock,
 };
@@ -55,6 +57,16 @@ fn rename_in_help(mut command: Command) -> Command {
     command
 }
 
+/// Returns the standard output, which escapes control characters if it is a terminal.
+pub fn stdout() -> impl Write {
+    Escaping::new(io::stdout().lock())
+}
+
+/// Returns the standard error, which escapes control characters if it is a terminal.
+pub fn stderr() -> impl Write {
+    Escaping::new(io::stderr().lock())
+}
+
 /// The first failure to write output, which [`check`] reports.
 static WRITE_ERROR: OnceLock<String> = OnceLock::new();
 
@@ -68,7 +80,7 @@ pub fn bytes(to: &mut impl Write, bytes: &[u8]) {
     record_error(to.write_all(bytes).and_then(|()| to.flush()));
 }
 
-fn record_error(result: std::io::Result<()>) {
+fn record_error(result: io::Result<()>) {
     if let Err(error) = result
         && error.kind() != ErrorKind::BrokenPipe
     {
@@ -81,5 +93,95 @@ pub fn check() -> Result<(), CliError> {
     match WRITE_ERROR.get() {
         Some(problem) => Err(CliError::failed(problem)),
         None => Ok(()),
+    }
+}
+
+/// A writer that keeps text from the cluster from controlling a terminal. A stored value could otherwise
+/// clear the screen or set the clipboard. Output to a pipe or a file stays exact.
+struct Escaping<W> {
+    to: W,
+    is_terminal: bool,
+    /// The first bytes of a character that the next write may complete.
+    incomplete: Vec<u8>,
+}
+
+impl<W: IsTerminal> Escaping<W> {
+    fn new(to: W) -> Self {
+        Self { is_terminal: to.is_terminal(), to, incomplete: Vec::new() }
+    }
+}
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if !self.is_terminal {
+            return self.to.write(bytes);
+        }
+
+        let mut whole = mem::take(&mut self.incomplete);
+        whole.extend_from_slice(bytes);
+        let last_invalid = whole.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len());
+        self.incomplete = whole.split_off(whole.len() - last_invalid);
+
+        self.to.write_all(&escaped(&whole))?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.to.write_all(&escaped(&mem::take(&mut self.incomplete)))?;
+        self.to.flush()
+    }
+}
+
+/// Escapes control characters as JSON does, so that JSON output keeps its meaning. Also escapes bytes that
+/// are not UTF-8, because a terminal can take them for control characters.
+fn escaped(bytes: &[u8]) -> Vec<u8> {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            if controls_terminal(character) {
+                text += &format!("\\u{:04x}", u32::from(character));
+            } else {
+                text.push(character);
+            }
+        }
+        text += &chunk.invalid().escape_ascii().to_string();
+    }
+    text.into_bytes()
+}
+
+fn controls_terminal(character: char) -> bool {
+    match character {
+        // The commands lay out their own output with these, and neither can hide other text.
+        '\n' | '\t' => false,
+        // The marks, embeddings, overrides and isolates of bidirectional text reorder what follows them.
+        '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' => {
+            true
+        }
+        _ => character.is_control(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Writes byte by byte, because a buffer can end within a character.
+    fn written(bytes: &[u8], is_terminal: bool) -> Vec<u8> {
+        let mut out = Escaping { to: Vec::new(), is_terminal, incomplete: Vec::new() };
+        for byte in bytes.chunks(1) {
+            out.write_all(byte).unwrap();
+        }
+        out.flush().unwrap();
+        out.to
+    }
+
+    #[test]
+    fn control_characters_are_escaped_only_for_a_terminal() {
+        let value = ["é\x1b[2J\r\u{9b}\u{202e}\t\n".as_bytes(), b"\x9b\xc3"].concat();
+
+        let [terminal, pipe] = [true, false].map(|is_terminal| written(&value, is_terminal));
+
+        assert_eq!(terminal, "é\\u001b[2J\\u000d\\u009b\\u202e\t\n\\x9b\\xc3".as_bytes());
+        assert_eq!(pipe, value);
     }
 }

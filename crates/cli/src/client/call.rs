@@ -349,7 +349,7 @@ fn print_raw(client: &mut QuicConnection, query: ErasedQuery) -> Result<(), CliE
         StoreAnswer::Value(Some(StoreValue::Bytes(bytes))) => bytes,
         _ => return Err(CliError::failed(format!("key {key:?} has no text and no bytes"))),
     };
-    output::bytes(&mut io::stdout(), bytes);
+    output::bytes(&mut output::stdout(), bytes);
     Ok(())
 }
 

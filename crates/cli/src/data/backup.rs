@@ -10,6 +10,7 @@ use crate::{
     config_with,
     data::{contents, progress::Bar},
     error::exit,
+    output,
     server::serve,
     services,
 };
@@ -31,7 +32,7 @@ use chinwag_runtime::{
 use clap::Args;
 use serde_json::json;
 use std::{
-    io::{self, Write},
+    io::Write,
     path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
@@ -215,7 +216,7 @@ fn save(
 
     let is_stdout = path == Path::new("-");
     let header = if is_stdout {
-        fetch(&mut io::stdout().lock())
+        fetch(&mut output::stdout())
     } else {
         BackupFile::create(path).and_then(|mut file| {
             let header = fetch(&mut file)?;

@@ -1,7 +1,7 @@
 //! Verifies and prints the stored state of a replica. Its tables are read one row at a time, so they need not
 //! fit into memory. `directory.rs` loads the state from a data directory, and `backup.rs` from a backup.
 
-use crate::{CliError, data::progress::Bar};
+use crate::{CliError, data::progress::Bar, output};
 use chinwag_node::{
     protocol::DurableState,
     storage::{catch_read_failure, verify_tables},
@@ -28,7 +28,7 @@ pub fn verify_and_print(
     verify_tables(&mut replica).map_err(CliError::failed)?;
     bar.clear();
 
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = BufWriter::new(output::stdout());
     let write = || {
         if json { write_json(&mut out, &replica, all) } else { write_text(&mut out, &replica, all) }
     };

@@ -8,7 +8,9 @@ mod export;
 mod import;
 mod line;
 
-use crate::{CliError, client::call::to_cli_error, config_with, data::progress::Bar, error::exit};
+use crate::{
+    CliError, client::call::to_cli_error, config_with, data::progress::Bar, error::exit, output,
+};
 use chinwag_node::{client::ClientError, config::Config, protocol::ServiceVTable};
 use chinwag_proto::service::Service;
 use chinwag_runtime::client::blocking::Client;
@@ -59,7 +61,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
 
     let bar = Bar::new();
     bar.begin_without_total("exporting");
-    let output = BufWriter::new(bar.counting_writes(io::stdout().lock()));
+    let output = BufWriter::new(bar.counting_writes(output::stdout()));
     let result = export::export(&args.prefix, |query| client.query(query), output);
     bar.clear();
 
