@@ -646,6 +646,24 @@ fn changes_beyond_one_answer_arrive_in_pages() {
 }
 
 #[test]
+fn page_grows_with_the_changes_that_it_brings() {
+    let cluster = Cluster::<Store>::new(1);
+    let writer = cluster.client();
+    for number in 0..6 {
+        writer.update(put(&format!("p/{number}"), &"v".repeat(40_000))).unwrap();
+    }
+    let mut watcher = Watcher::new(&cluster);
+    watcher.move_to(0);
+    watcher.read(1);
+
+    writer.update(put("p/0", &"v".repeat(400_000))).unwrap();
+    watcher.move_to(0);
+
+    assert_eq!(watcher.read(usize::MAX), 1);
+    assert!(watcher.copy == scan(&cluster.value(0)), "{:?}", watcher.versions());
+}
+
+#[test]
 fn next_page_brings_the_changes_of_earlier_pages() {
     let cluster = Cluster::<Store>::new(1);
     let writer = cluster.client();

@@ -191,8 +191,12 @@ impl DraftAnswer<'_> {
         let page = Page { prefix: prefix.into(), after: after.clone(), limit: None };
         let (store, start) = (self.store, self.bytes);
 
+        // A large value that keeps changing travels with every page. So the page grows with the changes, and
+        // these make up at most half of a load.
+        let page_bytes = PAGE_BYTES.max(start);
+
         for (key, key_row) in store.visible_rows(page.keys()) {
-            if self.bytes - start >= PAGE_BYTES {
+            if self.bytes - start >= page_bytes {
                 return after;
             }
             let (item, bytes) = self.fit_item(store.item(&key, &key_row));

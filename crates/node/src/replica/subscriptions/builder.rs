@@ -266,15 +266,17 @@ impl<'a> NotificationBuilder<'a> {
         last_key: Option<&str>,
     ) -> Option<Due> {
         let bytes_max = self.codec.answer_bytes_max() - NOTIFICATION_BYTES;
-        let Refresh { answer, last_key } =
-            self.value.refresh(query, StaleCopy { changed, last_key, bytes_max })?;
+        let copy = StaleCopy { changed, last_key, bytes_max };
+        let Refresh { answer, last_key } = self.value.refresh(query, copy)?;
 
         let bytes = encoded_bytes(&answer);
         self.answers += 1;
         self.work_bytes += bytes;
 
-        // The pages of a new copy follow each other without a pause, because each is sent only once.
-        if last_key.is_none() {
+        // The pages of a new copy follow each other without a pause, as long as they make progress. They do
+        // not if the values that keep changing leave no room for the next key, or do not fit at all.
+        let is_stalled = copy.last_key.is_some() && last_key.as_deref() <= copy.last_key;
+        if last_key.is_none() || is_stalled {
             self.built_bytes = bytes + omitted_bytes(&answer).min(bytes_max);
         }
 

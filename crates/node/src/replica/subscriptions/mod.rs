@@ -33,7 +33,7 @@ use super::{
 };
 use crate::{
     protocol::{DurableState, Event, Feed, ProcessedRecord},
-    wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll, ResumePoint},
+    wire::{Codec, Cursor, PROGRESS_INTERVAL_MIN, Poll},
 };
 use builder::{Due, NotificationBuilder};
 use chinwag_proto::{Rules, causal::Timestamp, membership::Gap, service::ServicePanic};
@@ -389,6 +389,8 @@ impl Subscribers {
                     subscriber.mailbox.offer(&built.notification, &Arc::new(subscriber.from));
                     self.shared.keep_unread(built.notification, built.bytes);
                     if point.last_key.is_some() {
+                        let query = subscriber.query.encode().unwrap_or_default().into();
+                        self.pauses.on_answer(Recipient::Loaders(query), builder.built_bytes, now);
                         subscriber.mailbox.pause(&Arc::new(Cursor::ResumePoint(point)));
                         continue;
                     }
@@ -429,10 +431,14 @@ impl Subscribers {
     /// It ignores later pauses, because a busy group begins them without a gap, and the subscriber would
     /// starve.
     fn pause_end(&self, subscriber: &PendingSubscriber, now: Duration) -> Option<Duration> {
-        let Cursor::ResumePoint(ResumePoint { last_key: None, .. }) = subscriber.from else {
-            return None;
-        };
-        self.pauses.end(&Recipient::Group(subscriber.query.encode().ok()?.into()), now)
+        let Cursor::ResumePoint(point) = &subscriber.from else { return None };
+
+        let query = subscriber.query.encode().ok()?.into();
+        if point.last_key.is_some() {
+            self.pauses.end(&Recipient::Loaders(query), now)
+        } else {
+            self.pauses.end(&Recipient::Group(query), now)
+        }
     }
 
     /// Removes the subscribers that have left.
@@ -733,11 +739,14 @@ mod tests {
         let mut replica = TestReplica::new();
         ANSWER_BYTES.set(1_000_000);
         let mut stalled = replica.subscribe(STALLED);
-        kinds(&mut stalled);
 
-        replica.put(STALLED, 1);
+        let mut pages = 0;
+        for _ in 0..5 {
+            pages += kinds(&mut stalled).len();
+            replica.publish();
+        }
 
-        assert_eq!(kinds(&mut stalled), []);
+        assert_eq!(pages, 1);
         assert_eq!(replica.subscribers.deadline(replica.now).map(|end| end.as_millis()), Some(400));
     }
 

@@ -24,6 +24,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 pub(super) enum Recipient {
     /// All subscribers in this process that have this encoded query.
     Group(Arc<[u8]>),
+    /// Those of them that still load their copy page by page. They do not wait for the pauses of the group.
+    Loaders(Arc<[u8]>),
     /// A subscriber in another process.
     Client(ClientId),
 }

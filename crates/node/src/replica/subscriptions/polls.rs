@@ -192,10 +192,10 @@ impl Polls {
                 let may_hold = now.max(self.released_until) < held.deadline;
 
                 let due = match (pauses.end(&recipient, now), &*from) {
-                    (Some(end), Cursor::ResumePoint(point)) if point.last_key.is_none() => {
-                        if may_hold {
-                            return Some(WaitState::Paused(end));
-                        }
+                    (Some(end), Cursor::ResumePoint(_)) if may_hold => {
+                        return Some(WaitState::Paused(end));
+                    }
+                    (Some(_), Cursor::ResumePoint(point)) if point.last_key.is_none() => {
                         // Without a reply, the subscriber would take this replica for failed. It gets its own
                         // cursor back, and polls again.
                         Due::Nothing(point.clone())
