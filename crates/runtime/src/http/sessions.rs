@@ -391,7 +391,8 @@ impl Session {
             None => Ok(self),
             Some(Preparation::SharedCatchUp(order)) => self.share_catch_up(order).await,
             Some(Preparation::OwnCatchUp(order)) => {
-                self.catch_up(Some(order), Scope::Site).await?;
+                let context = self.catch_up(Some(order), Scope::Site).await?;
+                self.adopt_catch_up(&context);
                 Ok(self)
             }
             Some(Preparation::Synchronize) => self.synchronize().await.map(|()| self),

@@ -16,7 +16,7 @@ use crate::{
 };
 use chinwag_node::{
     client::{
-        ClientError, Operation, Output, Scope, SessionKind, TokenReuse,
+        CausalContext, ClientError, Operation, Output, Scope, SessionKind, TokenReuse,
         pool::{
             ApiRequest, Pool, Preparation, SharedCatchUp, TokenSource, parse_idempotency_key,
             reveals_data,
@@ -300,16 +300,15 @@ impl Gateway {
                     result.map(|context| connection.session.adopt_catch_up(now, &context))
                 }
                 Stage::CatchingUp { order, begun } => {
-                    let result = connection.poll(cluster)?.map(|output| match output {
-                        Output::CaughtUp(context) => context,
-                        other => panic!("catching up ends with {other:?}"),
-                    });
+                    let result = connection.poll(cluster)?.map(into_context);
                     self.catch_ups[SharedCatchUp::index(order)].record(begun, result.clone());
                     result.map(|context| connection.session.adopt_catch_up(now, &context))
                 }
-                Stage::CatchingUpAlone | Stage::Synchronizing => {
-                    connection.poll(cluster)?.map(drop)
+                Stage::CatchingUpAlone => {
+                    let result = connection.poll(cluster)?.map(into_context);
+                    result.map(|context| connection.session.adopt_catch_up(now, &context))
                 }
+                Stage::Synchronizing => connection.poll(cluster)?.map(drop),
                 Stage::Prepared => {
                     let request = request.take().expect("a request is executed once");
                     let is_update = matches!(request, ApiRequest::Update { .. });
@@ -351,6 +350,14 @@ impl Gateway {
 
     pub fn next_deadline(&self) -> Option<u64> {
         self.exchanges.iter().filter_map(|exchange| exchange.connection.next_deadline()).min()
+    }
+}
+
+/// Returns the result of a catch-up.
+fn into_context(output: Output) -> CausalContext {
+    match output {
+        Output::CaughtUp(context) => context,
+        other => panic!("catching up ends with {other:?}"),
     }
 }
 
