@@ -55,7 +55,9 @@
 /// `chinwag status | head -1`. The command then still runs to its end. At a terminal, it escapes control
 /// characters.
 macro_rules! println {
-    ($($arguments:tt)*) => { $crate::output::line(&mut $crate::output::stdout(), format_args!($($arguments)*)) };
+    ($($arguments:tt)*) => {
+        $crate::output::line(&mut $crate::output::stdout(), format_args!($($arguments)*))
+    };
 }
 /// Prints to standard error, with the name of this program in the commands that the text recommends.
 macro_rules! eprintln {
