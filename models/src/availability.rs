@@ -134,13 +134,11 @@ pub(crate) fn replicas_respond(waits: &Waits<'_>, history: &History) -> Result<(
                 "{replica:?} receives update {update}, but does not reply to {id:?}"
             ));
         }
-        Some(Unanswered::Query { replica, id }) => {
-            if waits.could_answer(&waits.replicas[replica.index()], id.client) {
-                return needless(format!(
-                    "{replica:?} does not answer the query {id:?}, {}",
-                    although(id)
-                ));
-            }
+        Some(Unanswered::Query { replica, id })
+            if waits.could_answer(&waits.replicas[replica.index()], id.client) =>
+        {
+            let although = although(id);
+            return needless(format!("{replica:?} does not answer the query {id:?}, {although}"));
         }
         Some(Unanswered::Reply { id }) => {
             return needless(format!(
@@ -162,7 +160,7 @@ pub(crate) fn replicas_respond(waits: &Waits<'_>, history: &History) -> Result<(
                 "{client:?} has no open request, but does not send its next one"
             ));
         }
-        None => {}
+        Some(Unanswered::Query { .. }) | None => {}
     }
 
     for replica in &waits.replicas {
