@@ -307,8 +307,8 @@ impl Steps<Transcript> for Edit {
         if let Input::Timer(timer) = input {
             // The number of unsent updates has no other use without batches.
             state.causal.unsent ^= u32::from(*self == Self::GossipsAtEverySecondTick);
-            let is_unlucky =
-                *self == Self::SkipsAGossipAtRandom && RandomState::new().hash_one(0) % 2 == 0;
+            let is_unlucky = *self == Self::SkipsAGossipAtRandom
+                && RandomState::new().hash_one(0).is_multiple_of(2);
             if state.causal.unsent == 1 || is_unlucky {
                 fx.start_timers.push(timer);
                 return fx;
