@@ -247,6 +247,7 @@ mod tests {
         access::Rights,
         connections::Connections,
         middleware::BODY_BYTES_FREE,
+        routes,
         sessions::Session,
         tests::common::{Cluster, open_to_all},
     };
@@ -322,23 +323,55 @@ mod tests {
         api.service.clone().oneshot(request.body(Body::from(body)).unwrap()).await.unwrap()
     }
 
-    /// Borrows all sessions for requests that may block, as the clients of a site that is cut off would.
-    async fn take_slow_turns(api: &Api) -> Vec<Session> {
-        let (_, request) = api_and_request(0);
+    /// The number of requests with unserved session tokens that one access token can have in progress.
+    const UNSERVED_TURNS: usize = 96;
+
+    /// Borrows sessions for reads with this session token, as the clients of a site that is cut off would.
+    async fn borrow(api: &Api, token: &str, count: usize) -> Vec<Session> {
+        let (_, mut request) = api_and_request(0);
+        request.headers_mut().insert("Chinwag-Session", token.parse().unwrap());
         let from = Some([127, 0, 0, 1].into());
         let rights = Rights::authenticate(request.headers(), None, &[], from).unwrap();
 
         let mut sessions = Vec::new();
-        for _ in 0..192 {
-            sessions.push(api.sessions.begin_slow(&rights).await.unwrap());
+        for _ in 0..count {
+            let begun = routes::begin(&api.sessions, &rights, request.headers(), false).await;
+            sessions.push(begun.unwrap().0);
         }
         sessions
     }
 
     #[tokio::test]
+    async fn ordered_update_never_waits_behind_blocked_sessions() {
+        let (_cluster, api, token) = cluster_and_gateway();
+        let _blocked = borrow(&api, &token, UNSERVED_TURNS).await;
+
+        let update = json!({ "compare_and_set": { "key": "lock", "value": "me" } });
+        let response = ask(&api, "POST update", "", update.to_string()).await;
+
+        assert_eq!(response.status(), StatusCode::OK);
+    }
+
+    #[tokio::test]
+    async fn unreachable_token_waits_for_no_turn() {
+        let (_cluster, api, token) = cluster_and_gateway();
+        let blocked = borrow(&api, &token, UNSERVED_TURNS).await;
+        // Fill the pool, because the paused clock could jump while a session connects.
+        drop(borrow(&api, "", 25).await);
+        tokio::time::pause();
+
+        api.sessions.note_unreachable(blocked[0].seen());
+        let _probes = borrow(&api, &token, 24).await;
+        let response = ask(&api, "GET kv/a", &token, String::new()).await;
+
+        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+        assert!(str::from_utf8(&body).unwrap().contains("dependency_unreachable"));
+    }
+
+    #[tokio::test]
     async fn new_watch_never_waits_behind_blocked_sessions() {
-        let (_cluster, api, _) = cluster_and_gateway();
-        let _blocked = take_slow_turns(&api).await;
+        let (_cluster, api, token) = cluster_and_gateway();
+        let _blocked = borrow(&api, &token, UNSERVED_TURNS).await;
 
         let watch = ask(&api, "GET watch?key=a", "", String::new()).await;
 
@@ -348,7 +381,7 @@ mod tests {
     #[tokio::test]
     async fn renewal_of_a_token_counts_as_blocking() {
         let (_cluster, api, token) = cluster_and_gateway();
-        let _blocked = take_slow_turns(&api).await;
+        let _blocked = borrow(&api, &token, UNSERVED_TURNS).await;
         tokio::time::pause();
 
         let response = ask(&api, "GET session", &token, String::new()).await;

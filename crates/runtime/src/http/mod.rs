@@ -10,7 +10,7 @@
 //! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`.
 //! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `quota.rs`.
 //! - Handlers: `routes.rs`, `store.rs`, `watch.rs`, `readiness.rs`.
-//! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`.
+//! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`, `unreachable.rs`.
 //! - Request headers: `idempotency.rs`, `preconditions.rs`, `versions.rs`, `strict.rs`.
 //! - Responses: `bodies.rs`, `problem.rs` (errors), `description.rs` (OpenAPI).
 //! - Web pages: `pages.rs` (monitoring), `data_page/` (the key browser).
@@ -38,6 +38,7 @@ mod session_tokens;
 mod sessions;
 mod store;
 mod strict;
+mod unreachable;
 mod versions;
 mod watch;
 

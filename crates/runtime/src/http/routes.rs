@@ -355,8 +355,6 @@ fn is_true(headers: &HeaderMap, name: &str) -> Result<bool> {
 }
 
 /// Borrows a session that has seen the same updates as the client.
-///
-/// A request that may wait for a quorum or for missing dependencies uses [`Sessions::begin_slow`].
 pub async fn begin(
     api: &Arc<Sessions>,
     rights: &Rights,
@@ -364,13 +362,7 @@ pub async fn begin(
     needs_quorum: bool,
 ) -> Result<(Session, SessionTokens)> {
     let merge = |session: &Session| SessionTokens::from_headers(headers, session, api.cluster());
-    if !needs_quorum {
-        return api.begin_with_tokens(rights, merge).await;
-    }
-
-    let session = api.begin_slow(rights).await?;
-    let seen = merge(&session)?;
-    Ok((session, seen))
+    api.begin_with_tokens(rights, needs_quorum, merge).await
 }
 
 /// Handles `GET /v1/session`, which issues the session token for an update with an idempotency key. The token

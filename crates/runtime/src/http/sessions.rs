@@ -17,6 +17,7 @@ use crate::{
         middleware::BODY_BYTES_FREE,
         problem::Problem,
         quota::{Permit, Quota},
+        unreachable::UnreachableTokens,
     },
     quic::{IN_PROCESS, InProcess},
     telemetry::ApiMetrics,
@@ -101,8 +102,14 @@ pub struct Sessions {
     refused_timeline: Mutex<Option<Timeline>>,
     /// Limits the requests in progress.
     turns: Quota,
-    /// Limits the requests that may wait for other replicas. They count against `turns` as well.
-    slow_turns: Quota,
+    /// Limits the requests that need a quorum. This quota and the next two count against `turns` as well, and
+    /// together leave a part of it to the requests that do not wait.
+    quorum_turns: Quota,
+    /// Limits the requests whose session tokens have updates that the server has not served yet.
+    unserved_turns: Quota,
+    /// Limits the requests that test whether the updates in `unreachable` have arrived. It has no queue.
+    probe_turns: Quota,
+    unreachable: Mutex<UnreachableTokens>,
     /// The latest catch-up for each kind of request. A session holds the lock while it catches up, so that
     /// waiting requests can share the result of the next one.
     catch_ups: [Arc<tokio::sync::Mutex<SharedCatchUp>>; SharedCatchUp::KINDS],
@@ -128,7 +135,16 @@ pub struct Session {
     /// answer in memory. Such a session is therefore closed instead of returned.
     may_get_answer: bool,
     _turn: Permit,
-    _slow_turn: Option<Permit>,
+    _quorum_turn: Option<Permit>,
+    unserved: Option<Unserved>,
+}
+
+/// The part of a [`Session`] whose tokens have updates that the server has not served yet.
+struct Unserved {
+    needed: Timestamp,
+    /// The connection's number of lost sessions before the request. It grows if `needed` is unreachable.
+    loss_count: u64,
+    _turn: Permit,
 }
 
 impl Sessions {
@@ -163,7 +179,10 @@ impl Sessions {
             stranded: Mutex::default(),
             last_timeline: Mutex::default(),
             refused_timeline: Mutex::default(),
-            slow_turns: Quota::new(SESSIONS_MAX / 2),
+            quorum_turns: Quota::new(SESSIONS_MAX / 2),
+            unserved_turns: Quota::new(SESSIONS_MAX / 4),
+            probe_turns: Quota::new(SESSIONS_MAX / 16),
+            unreachable: Mutex::default(),
             service,
             config,
             credentials,
@@ -236,38 +255,73 @@ impl Sessions {
         self.pool().record_served(&session.seen());
     }
 
+    /// Notes that a request has failed because no replica can get all of these updates.
+    pub fn note_unreachable(&self, needed: Timestamp) {
+        lock(&self.unreachable).record(needed);
+    }
+
+    fn is_unreachable(&self, needed: &Timestamp) -> bool {
+        let pool = self.pool();
+        lock(&self.unreachable).contains(needed, |failed| pool.has_served(failed))
+    }
+
     fn pool(&self) -> MutexGuard<'_, Pool<PooledConnection>> {
         lock(&self.pool)
     }
 
     /// Borrows a session, and lets `merge` add the client's session tokens to it.
     ///
-    /// If earlier responses did not cover these tokens, the request may block on them. It then uses
-    /// [`Sessions::begin_slow`], so that it leaves sessions to the clients with other tokens.
+    /// A request can block if it needs a quorum, or if earlier responses did not cover its tokens. Each kind
+    /// gets only a part of the sessions, so that the other requests continue during a partition.
     pub async fn begin_with_tokens<T>(
         self: &Arc<Self>,
         rights: &Rights,
+        needs_quorum: bool,
         merge: impl Fn(&Session) -> Result<T, Problem>,
     ) -> Result<(Session, T), Problem> {
         let session = self.begin(rights).await?;
         let merged = merge(&session)?;
-        if self.pool().has_served(&session.seen()) {
+        let needed = session.seen();
+        let is_served = self.pool().has_served(&needed);
+        if is_served && !needs_quorum {
             return Ok((session, merged));
         }
         drop((session, merged));
 
-        let session = self.begin_slow(rights).await?;
+        // The turn for the tokens comes first, so that blocked tokens cannot take all turns for a quorum.
+        let token_turn =
+            if is_served { None } else { Some(self.take_unserved_turn(rights, &needed).await?) };
+        let quorum_turn =
+            if needs_quorum { Some(take_turn(&self.quorum_turns, rights).await?) } else { None };
+
+        let mut session = self.begin(rights).await?;
+        let loss_count = session.with_session(|session| session.loss_count());
+        session.unserved = token_turn.map(|turn| Unserved { needed, loss_count, _turn: turn });
+        session._quorum_turn = quorum_turn;
+
         let merged = merge(&session)?;
         Ok((session, merged))
     }
 
-    /// Borrows a session for a request that may wait for other replicas. Such requests get only a part of the
-    /// sessions, so that the same client's other requests continue during a partition.
-    pub async fn begin_slow(self: &Arc<Self>, rights: &Rights) -> Result<Session, Problem> {
-        let slow_turn = take_turn(&self.slow_turns, rights).await?;
-        let mut session = self.begin(rights).await?;
-        session._slow_turn = Some(slow_turn);
-        Ok(session)
+    /// Takes the turn of a request that may block on these updates.
+    ///
+    /// If they are known to be unreachable, the request would only delay those with other tokens. A few such
+    /// requests still go to the cluster, so that we notice when the updates arrive. The others fail at once.
+    async fn take_unserved_turn(
+        &self,
+        rights: &Rights,
+        needed: &Timestamp,
+    ) -> Result<Permit, Problem> {
+        if !self.is_unreachable(needed) {
+            let turn = take_turn(&self.unserved_turns, rights).await?;
+            // A request ahead of this one may have failed meanwhile.
+            if !self.is_unreachable(needed) {
+                return Ok(turn);
+            }
+        }
+
+        let turn = self.probe_turns.try_acquire(rights.token_name(), 1);
+        turn.ok_or_else(|| ClientError::SessionLost { may_take_effect: false }.into())
     }
 
     /// Borrows a session. Fails with status 503 if none becomes free within [`ANSWER_TIMEOUT`], if a new one
@@ -297,7 +351,8 @@ impl Sessions {
             stranded,
             may_get_answer: false,
             _turn: turn,
-            _slow_turn: None,
+            _quorum_turn: None,
+            unserved: None,
         })
     }
 
@@ -499,6 +554,12 @@ impl Drop for Session {
             let stranded = connection.with_session(|session| session.stranded_updates());
             if stranded != self.stranded {
                 *lock(&self.sessions.stranded) = stranded;
+            }
+
+            if let Some(unserved) = &self.unserved
+                && connection.with_session(|session| session.loss_count()) > unserved.loss_count
+            {
+                self.sessions.note_unreachable(unserved.needed.clone());
             }
 
             self.sessions.exchange_configuration(&connection);

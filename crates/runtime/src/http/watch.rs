@@ -136,7 +136,7 @@ pub async fn watch(
     // updates.
     if local.is_none() || !is_new_session {
         let merge = |session: &Session| Ok(merge_start(session, &since));
-        let checked = match api.begin_with_tokens(&rights, merge).await? {
+        let checked = match api.begin_with_tokens(&rights, /* needs_quorum */ false, merge).await? {
             (session, Ok(())) => check_start(session, &query, &since).await,
             (_, Err(problem)) => Err(problem),
         };
