@@ -187,6 +187,23 @@ fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
     }
 }
 
+/// The operation is cut off, so a replica that decoded it would give another reason.
+#[test]
+fn forbidden_update_is_refused_without_decoding() {
+    let (client, Message::Update(update)) = update(1, 0, [0, 0]) else { unreachable!() };
+    let id = update.id;
+    let mut bytes = codec().encode(client, &Packet::Message(Message::Update(update))).unwrap();
+    bytes.pop();
+    let key = SenderKey { id: 1, role: KeyRole::ReadReplica };
+    let from = Address { key, ..hosts::address(1).into() };
+
+    let output = host().handle(Duration::ZERO, Input::Message { from, bytes: &bytes }).unwrap();
+
+    let replies: Vec<_> =
+        output.messages.iter().map(|(_, bytes)| codec().decode(bytes).unwrap().1).collect();
+    assert_eq!(replies, [Packet::Message(Message::Refused { id, reason: Refusal::NotPermitted })]);
+}
+
 #[test]
 fn untrusted_key_cannot_overflow_the_stack() {
     let revoked = SenderKey { id: 2, role: KeyRole::Member };

@@ -52,6 +52,19 @@ impl Host {
             self.cx.observer.dropped(DropReason::NotPermitted);
             return Ok(());
         }
+
+        // A read replica's key permits no update, so its operation is not worth the memory to decode it.
+        if from.key.role == KeyRole::ReadReplica
+            && !is_revoked
+            && let Some(id) = self.cx.outbox.codec().update_id(bytes)
+        {
+            debug!(%id, reason = ?Refusal::NotPermitted, "request refused");
+            let refusal = Message::Refused { id, reason: Refusal::NotPermitted };
+            self.cx.outbox.queue_addressed(from, &Packet::Message(refusal));
+            self.cx.observer.dropped(DropReason::NotPermitted);
+            return Ok(());
+        }
+
         let codec = self.cx.outbox.codec();
         let decoded = if is_untrusted {
             codec.decode_untrusted(bytes)
@@ -112,18 +125,10 @@ impl Host {
 
     /// Refuses a packet that the key of its sender does not permit.
     fn on_forbidden(&mut self, envelope: Envelope<'_>, packet: &Packet) -> Option<DropReason> {
-        let reply = match packet {
-            Packet::Message(Message::Update(update)) => {
-                debug!(id = %update.id, reason = ?Refusal::NotPermitted, "request refused");
-                Packet::Message(Message::Refused { id: update.id, reason: Refusal::NotPermitted })
-            }
-            Packet::ConfigurationRequest(_) => {
-                Packet::ConfigurationReply(ConfigurationReply::Refused(ChangeRefusal::NotPermitted))
-            }
-            _ => return Some(DropReason::NotPermitted),
-        };
-
-        self.cx.outbox.queue_addressed(envelope.from, &reply);
+        if let Packet::ConfigurationRequest(_) = packet {
+            let reply = ConfigurationReply::Refused(ChangeRefusal::NotPermitted);
+            self.cx.outbox.queue_addressed(envelope.from, &Packet::ConfigurationReply(reply));
+        }
         Some(DropReason::NotPermitted)
     }
 

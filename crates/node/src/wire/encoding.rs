@@ -241,6 +241,21 @@ impl Codec {
         Ok((header, packet))
     }
 
+    /// Returns the identifier of a client's update without decoding its operation, or `None` for any other
+    /// packet.
+    pub(crate) fn update_id(&self, bytes: &[u8]) -> Option<RequestId> {
+        let (header, mut reader) = self.read_header(bytes).ok()?;
+        // The outline of a message between replicas has no limit.
+        if header.kind.direction() != Direction::ToReplica {
+            return None;
+        }
+
+        match payload::read_outline(&mut reader, header.sender, header.kind).ok()? {
+            Outline::Message(chinwag_proto::Message::Update(update)) => Some(update.id),
+            Outline::Message(_) | Outline::ReadReplicaAnswer(..) | Outline::Whole(_) => None,
+        }
+    }
+
     /// Returns the details of a packet that fails with [`DecodeError::Data`].
     pub(crate) fn unreadable(&self, bytes: &[u8]) -> Option<Unreadable> {
         let (header, mut reader) = self.read_header(bytes).ok()?;
