@@ -528,8 +528,8 @@ class Site:
 
     async def _run_replica(self, number, command):
         words = [self.program, command, "--config", self.directory / f"rm{number}.toml"]
-        with open(self.directory / f"rm{number}.log", "ab") as log:
-            return await self.spawn(self._links[number], *words, stack=self._cluster_stack, stderr=log)
+        log = self._cluster_stack.enter_context((self.directory / f"rm{number}.log").open("ab"))
+        return await self.spawn(self._links[number], *words, stack=self._cluster_stack, stderr=log)
 
     async def spawn(self, doors, *command, stack=None, **options):
         """Starts a process that reaches the replicas through these doors.
