@@ -270,7 +270,7 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
         writeln!(
             out,
             "The property \"{name}\" may look at the whole state, which only the plain form has.\n\
-             That is far slower. With three replicas, name the replica of each request, as in `read@rm1`."
+             That is far slower. Keep the cluster as small as those that --list shows."
         )?;
     }
     writeln!(out)?;
