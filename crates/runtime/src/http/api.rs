@@ -256,9 +256,11 @@ mod tests {
         http::{StatusCode, header::RETRY_AFTER},
         response::Response,
     };
+    use chinwag_proto::service::{AppliedUpdate, Service};
     use chinwag_service::store::Store;
+    use futures_util::{StreamExt, stream::FuturesUnordered};
     use serde_json::json;
-    use std::{fs, iter::from_fn};
+    use std::{collections::BTreeMap, fs, iter::from_fn};
 
     /// Returns an API without a cluster, and a request with a body of this size that needs none.
     fn api_and_request(bytes: usize) -> (Api, Request) {
@@ -355,6 +357,11 @@ mod tests {
     #[tokio::test]
     async fn unreachable_token_waits_for_no_turn() {
         let (_cluster, api, token) = cluster_and_gateway();
+        // The gateway has served the token before its updates become unreachable.
+        assert_eq!(ask(&api, "GET kv/a", &token, String::new()).await.status(), StatusCode::OK);
+        let lost = borrow(&api, &token, 1).await;
+        lost[0].with_session(|session| session.start_over(Duration::ZERO));
+        drop(lost);
         let blocked = borrow(&api, &token, UNSERVED_TURNS).await;
         // Fill the pool, because the paused clock could jump while a session connects.
         drop(borrow(&api, "", 25).await);
@@ -362,10 +369,12 @@ mod tests {
 
         api.sessions.note_unreachable(blocked[0].seen());
         let _probes = borrow(&api, &token, 24).await;
-        let response = ask(&api, "GET kv/a", &token, String::new()).await;
 
-        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
-        assert!(str::from_utf8(&body).unwrap().contains("dependency_unreachable"));
+        for what in ["GET kv/a", "GET session"] {
+            let response = ask(&api, what, &token, String::new()).await;
+            let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            assert!(str::from_utf8(&body).unwrap().contains("dependency_unreachable"), "{what}");
+        }
     }
 
     #[tokio::test]
@@ -379,15 +388,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn renewal_of_a_token_counts_as_blocking() {
-        let (_cluster, api, token) = cluster_and_gateway();
+    async fn healthy_token_never_waits_behind_blocked_sessions() {
+        let (cluster, api, token) = cluster_and_gateway();
         let _blocked = borrow(&api, &token, UNSERVED_TURNS).await;
-        tokio::time::pause();
+        let from_another_server = cluster.ask(0, "PUT kv/a", &[], "2").session;
 
-        let response = ask(&api, "GET session", &token, String::new()).await;
+        let response = ask(&api, "GET kv/a", &from_another_server, String::new()).await;
 
-        let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
-        assert!(str::from_utf8(&body).unwrap().contains("too many requests in progress"));
+        assert_eq!(response.status(), StatusCode::OK);
     }
 
     #[tokio::test]
@@ -408,6 +416,58 @@ mod tests {
             drop(watch);
             assert!(has_whole_share());
         }
+    }
+
+    /// A service whose large answer cannot be written as JSON, so that a conversion ends its watch.
+    #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+    struct Grid;
+
+    impl Service for Grid {
+        type Op = u8;
+        type Query = u8;
+        type Answer = BTreeMap<(u8, u8), String>;
+
+        fn apply(&mut self, _: AppliedUpdate<'_, u8>) {}
+
+        fn answer(&self, _: &u8) -> Self::Answer {
+            BTreeMap::from([((0, 0), "v".repeat(BODY_BYTES_FREE))])
+        }
+    }
+
+    #[tokio::test]
+    async fn watch_converts_no_event_without_memory() {
+        let cluster = Cluster::start::<Grid>(1, &open_to_all());
+        let config = cluster.configs[0].clone();
+        let api =
+            Api::new(ServiceVTable::for_service::<Grid>(), config, &open_to_all(), None).unwrap();
+        let memory = api.sessions.response_memory();
+        let held = memory.try_acquire("", (96 << 20) - 1).unwrap();
+
+        let watch = ask(&api, "GET watch?query=0", "", String::new()).await;
+        let events = tokio::spawn(to_bytes(watch.into_body(), usize::MAX));
+        // The watch takes the last byte when it begins to wait.
+        while memory.try_acquire("", 1).is_some() {
+            assert!(!events.is_finished(), "the watch has converted its event");
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+        drop(held);
+
+        let events = events.await.unwrap().unwrap();
+        assert!(str::from_utf8(&events).unwrap().contains("cannot be written as JSON"));
+    }
+
+    #[tokio::test]
+    async fn conversion_passes_the_queue_of_another_token() {
+        let (api, _) = api_and_request(0);
+        let threads = thread::available_parallelism().unwrap().get();
+        let mut names = vec!["greedy"; 4 * threads];
+        names.push("modest");
+
+        let conversions: FuturesUnordered<_> =
+            names.iter().map(|name| api.sessions.convert(name, 1 << 20, move || *name)).collect();
+        let order: Vec<_> = conversions.collect().await;
+
+        assert!(order[..=2 * threads].contains(&"modest"), "{order:?}");
     }
 
     #[tokio::test]

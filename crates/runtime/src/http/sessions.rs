@@ -46,9 +46,9 @@ use std::{
         atomic::{AtomicBool, Ordering},
     },
     thread,
-    time::Instant,
+    time::{Duration, Instant},
 };
-use tokio::{sync::Semaphore, task};
+use tokio::task;
 use tracing::Instrument;
 
 /// The extractor with which a handler gets the shared state of the server.
@@ -71,7 +71,7 @@ const PARSED_MEMORY_BYTES: usize = 64 << 20;
 pub const KEY_OVERHEAD_BYTES: usize = 56;
 
 /// An answer with more bytes than this is *large*. Smaller ones take at most 32 MiB in all sessions together.
-const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
+pub const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// The state that all requests of a server share: the session pool, the quotas and the credentials.
 pub struct Sessions {
@@ -84,8 +84,8 @@ pub struct Sessions {
     response_memory: Quota,
     /// Separate from `request_memory`, because watches can hold it for days, and would starve large writes.
     parsed_memory: Quota,
-    /// Limits the large answers that are being converted to JSON: see [`Sessions::convert`].
-    conversions: Semaphore,
+    /// Limits the large conversions from and to JSON: see [`Sessions::convert`].
+    conversions: Quota,
     metrics: ApiMetrics,
     pool: Mutex<Pool<PooledConnection>>,
     /// At a gateway, the newest cluster configuration that any session has learnt.
@@ -134,6 +134,8 @@ pub struct Session {
     /// Whether a large answer may still arrive. An idle session reads no messages, so it would keep that
     /// answer in memory. Such a session is therefore closed instead of returned.
     may_get_answer: bool,
+    /// The connection's number of lost sessions before the request. It grows if a dependency is unreachable.
+    loss_count: u64,
     _turn: Permit,
     _quorum_turn: Option<Permit>,
     unserved: Option<Unserved>,
@@ -142,8 +144,6 @@ pub struct Session {
 /// The part of a [`Session`] whose tokens have updates that the server has not served yet.
 struct Unserved {
     needed: Timestamp,
-    /// The connection's number of lost sessions before the request. It grows if `needed` is unreachable.
-    loss_count: u64,
     _turn: Permit,
 }
 
@@ -190,7 +190,7 @@ impl Sessions {
             request_memory: Quota::new(REQUEST_MEMORY_VALUES * value_bytes),
             response_memory: Quota::new(RESPONSE_MEMORY_VALUES * value_bytes),
             parsed_memory: Quota::new(PARSED_MEMORY_BYTES),
-            conversions: Semaphore::new((threads - 1).max(1)),
+            conversions: Quota::new((threads - 1).max(1)),
             metrics,
             turns: Quota::new(SESSIONS_MAX),
             catch_ups: Default::default(),
@@ -290,38 +290,51 @@ impl Sessions {
 
         // The turn for the tokens comes first, so that blocked tokens cannot take all turns for a quorum.
         let token_turn =
-            if is_served { None } else { Some(self.take_unserved_turn(rights, &needed).await?) };
+            if is_served { None } else { self.take_unserved_turn(rights, &needed).await? };
         let quorum_turn =
             if needs_quorum { Some(take_turn(&self.quorum_turns, rights).await?) } else { None };
 
         let mut session = self.begin(rights).await?;
-        let loss_count = session.with_session(|session| session.loss_count());
-        session.unserved = token_turn.map(|turn| Unserved { needed, loss_count, _turn: turn });
+        session.unserved = token_turn.map(|turn| Unserved { needed, _turn: turn });
         session._quorum_turn = quorum_turn;
 
         let merged = merge(&session)?;
         Ok((session, merged))
     }
 
-    /// Takes the turn of a request that may block on these updates.
+    /// Takes the turn of a request that may block on these updates. Returns `None` if the site turns out to
+    /// have them, so that the request needs no such turn.
     ///
     /// If they are known to be unreachable, the request would only delay those with other tokens. A few such
     /// requests still go to the cluster, so that we notice when the updates arrive. The others fail at once.
     async fn take_unserved_turn(
-        &self,
+        self: &Arc<Self>,
         rights: &Rights,
         needed: &Timestamp,
-    ) -> Result<Permit, Problem> {
+    ) -> Result<Option<Permit>, Problem> {
         if !self.is_unreachable(needed) {
+            if let Some(turn) = self.unserved_turns.try_acquire(rights.token_name(), 1) {
+                return Ok(Some(turn));
+            }
+
+            // The turns may all belong to blocked tokens, behind which a healthy one must not queue. A
+            // catch-up tells the two apart. If it fails, the request gets its own error at its turn.
+            let _ = self.begin(rights).await?.share_catch_up(None).await;
+            if self.pool().has_served(needed) {
+                return Ok(None);
+            }
+
             let turn = take_turn(&self.unserved_turns, rights).await?;
             // A request ahead of this one may have failed meanwhile.
             if !self.is_unreachable(needed) {
-                return Ok(turn);
+                return Ok(Some(turn));
             }
         }
 
-        let turn = self.probe_turns.try_acquire(rights.token_name(), 1);
-        turn.ok_or_else(|| ClientError::SessionLost { may_take_effect: false }.into())
+        match self.probe_turns.try_acquire(rights.token_name(), 1) {
+            Some(turn) => Ok(Some(turn)),
+            None => Err(ClientError::SessionLost { may_take_effect: false }.into()),
+        }
     }
 
     /// Borrows a session. Fails with status 503 if none becomes free within [`ANSWER_TIMEOUT`], if a new one
@@ -346,6 +359,7 @@ impl Sessions {
         connection.with_session(|session| session.set_stranded_updates(stranded.clone()));
 
         Ok(Session {
+            loss_count: connection.with_session(|session| session.loss_count()),
             connection: Some(connection),
             sessions: Arc::clone(self),
             stranded,
@@ -356,19 +370,20 @@ impl Sessions {
         })
     }
 
-    /// Runs `to_json` for an answer of this size in bytes.
+    /// Converts a body, an answer or an event of this size in bytes from or to JSON, for the access token
+    /// with this name.
     ///
     /// A replica builds large answers faster than we convert them, and each one occupies memory outside the
     /// quota until its request runs. So a conversion lets the other requests run first, and leaves a thread
-    /// to them.
-    pub async fn convert<T>(&self, bytes: usize, to_json: impl FnOnce() -> T) -> T {
+    /// to them. Access tokens take turns, so that one with many conversions does not hold up the others.
+    pub async fn convert<T>(&self, name: &str, bytes: usize, conversion: impl FnOnce() -> T) -> T {
         if bytes <= SMALL_ANSWER_BYTES_MAX {
-            return to_json();
+            return conversion();
         }
 
-        let _permit = self.conversions.acquire().await.expect("it is never closed");
+        let _permit = self.conversions.acquire(name, 1, Duration::MAX).await;
         task::yield_now().await;
-        to_json()
+        conversion()
     }
 
     /// Opens a session outside the pool.
@@ -556,10 +571,12 @@ impl Drop for Session {
                 *lock(&self.sessions.stranded) = stranded;
             }
 
-            if let Some(unserved) = &self.unserved
-                && connection.with_session(|session| session.loss_count()) > unserved.loss_count
-            {
-                self.sessions.note_unreachable(unserved.needed.clone());
+            if connection.with_session(|session| session.loss_count()) > self.loss_count {
+                match &self.unserved {
+                    Some(unserved) => self.sessions.note_unreachable(unserved.needed.clone()),
+                    // Updates that we have served are gone, so their tokens must count as blocking again.
+                    None => self.sessions.pool().forget_served(),
+                }
             }
 
             self.sessions.exchange_configuration(&connection);

@@ -61,6 +61,11 @@ impl<C: Reusable> Pool<C> {
         self.served.merge(seen);
     }
 
+    /// Forgets which updates the cluster has served, because some of them have become unreachable.
+    pub fn forget_served(&mut self) {
+        self.served = Timestamp::zero(self.served.len());
+    }
+
     /// Returns whether earlier responses covered these dependencies, in which case a request is unlikely to
     /// block on them.
     pub fn has_served(&self, seen: &Timestamp) -> bool {
