@@ -6,6 +6,7 @@ use chinwag_harness::hosts::{MS, address, codec, config, open, request, update};
 use chinwag_node::{
     replica::{Host, Input, POLLS_MAX},
     storage::MemoryStorage,
+    transport::{Address, KeyRole, SenderKey},
     wire::{Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, Since},
 };
 use chinwag_proto::{
@@ -75,6 +76,27 @@ fn full_replica_refuses_only_new_subscribers() {
 
     deliver(&mut host, &update(MEMBERSHIP, request(1), MEMBERSHIP.zero(), 5));
     assert!(replies(&mut host, MS) == vec![Ok(NotificationKind::Changed); POLLS_MAX]);
+}
+
+#[test]
+fn read_replica_key_leaves_places_for_other_subscribers() {
+    let mut host = host();
+    let key = SenderKey { id: 1, role: KeyRole::ReadReplica };
+    let from = Address { key, ..address(8).into() };
+    let share = POLLS_MAX * 3 / 4;
+
+    for client in (0..=share).chain([0]) {
+        let bytes = &poll(client, Counter::VERSION);
+        host.handle_input(MS, Input::Message { from, bytes }).unwrap();
+    }
+    deliver(&mut host, &poll(POLLS_MAX, Counter::VERSION));
+    assert_eq!(replies(&mut host, MS), [Err(Refusal::Overloaded)]);
+
+    deliver(&mut host, &update(MEMBERSHIP, request(1), MEMBERSHIP.zero(), 5));
+    assert_eq!(replies(&mut host, MS).len(), share + 1);
+
+    host.handle_input(MS, Input::Message { from, bytes: &poll(0, Counter::VERSION) }).unwrap();
+    assert_eq!(replies(&mut host, MS), [Ok(NotificationKind::Changed)], "replies free the places");
 }
 
 #[test]

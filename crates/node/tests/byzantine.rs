@@ -124,6 +124,7 @@ fn large_waiting_queries_have_a_total_limit() {
 
     assert_eq!(waiting_after(&mut host, 0..2, 1), 2);
     assert_eq!(waiting_after(&mut host, 0..70, 1), 66, "64 MiB, and retries count once");
+    assert!(host.state().causal.waiting.contains_key(&hosts::request(69)), "the newest one waits");
 
     for seconds in [100, 200] {
         host.handle(Duration::from_secs(seconds), Input::Tick).unwrap();

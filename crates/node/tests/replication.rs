@@ -9,7 +9,7 @@ use chinwag_node::{
         READ_REPLICAS_MAX, WINDOW_BYTES_MIN,
     },
     storage::MemoryStorage,
-    transport::Address,
+    transport::{Address, KeyRole, SenderKey},
     wire::{Pace, Packet, ReadReplicaPoll},
 };
 use chinwag_proto::{
@@ -318,10 +318,15 @@ fn member_holds_a_limited_number_of_polls() {
     let poll = Packet::ReadReplicaPoll(ReadReplicaPoll { progress, pace: Pace::Round });
     let bytes = codec(MEMBERSHIP).encode(Sender::Replica(ReplicaId::READ_REPLICA), &poll).unwrap();
 
-    for node in (100..).take(READ_REPLICAS_MAX + 5).chain([100]) {
-        let input = Input::Message { from: address(node).into(), bytes: &bytes };
-        member.handle_input(MS, input).unwrap();
-    }
+    let mut dropped_after = |key, first_node, count| {
+        let key = SenderKey { id: key, role: KeyRole::ReadReplica };
+        for node in (first_node..).take(count).chain([first_node]) {
+            let from = Address { key, ..address(node).into() };
+            member.handle_input(MS, Input::Message { from, bytes: &bytes }).unwrap();
+        }
+        member.observer::<Counters>().dropped[&DropReason::Overloaded]
+    };
 
-    assert_eq!(member.observer::<Counters>().dropped[&DropReason::Overloaded], 5);
+    assert_eq!(dropped_after(1, 100, READ_REPLICAS_MAX * 3 / 4 + 5), 5, "the share of one key");
+    assert_eq!(dropped_after(2, 2_000, READ_REPLICAS_MAX / 4 + 2), 5 + 2);
 }

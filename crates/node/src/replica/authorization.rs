@@ -35,3 +35,14 @@ pub(super) fn permits(key: SenderKey, sender: Sender, packet: &Packet) -> bool {
         (KeyRole::ReadReplica | KeyRole::Client, Sender::Replica(_)) => false,
     }
 }
+
+/// Returns how many of a replica's `places`, such as those for subscribers, the holders of `key` may take.
+///
+/// A read replica's key must leave a quarter for others. The other keys are not limited, because their
+/// holders could also delete all data, and because all processes share one key in a cluster without keys.
+pub(super) fn share_max(key: SenderKey, places: usize) -> usize {
+    match key.role {
+        KeyRole::ReadReplica => places * 3 / 4,
+        KeyRole::Client | KeyRole::Member | KeyRole::Operator => places,
+    }
+}

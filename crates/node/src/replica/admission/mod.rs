@@ -26,7 +26,8 @@ use chinwag_proto::{
     node::UpdateClass,
     service::{Order, Service, ServicePanic},
 };
-use waiting::WaitingRequests;
+use tracing::debug;
+use waiting::{WaitingQueries, WaitingUpdates};
 
 /// Maximum number of updates from one client that are blocked on missing dependencies. Further ones are
 /// refused.
@@ -42,7 +43,8 @@ const BLOCKED_RECORDS_FACTOR: usize = 20;
 /// The limits of a replica, and how much of them is in use.
 #[derive(Debug, Default)]
 pub(super) struct Admission {
-    waiting: WaitingRequests,
+    queries: WaitingQueries,
+    updates: WaitingUpdates,
 }
 
 /// A message from a client or a verified peer.
@@ -161,7 +163,7 @@ impl Admission {
             return refuse(denial);
         }
 
-        if !self.waiting.try_reserve(cx.machine.state(), message, bytes.len()) {
+        if !self.make_room(cx, envelope, message) {
             return refuse(Refusal::Overloaded.into());
         }
         // A duplicate adds nothing to the journal.
@@ -169,6 +171,30 @@ impl Admission {
             return refuse(Refusal::DiskFull.into());
         }
         Ok(Decision::Accept)
+    }
+
+    /// Reserves room for a request if it has to wait. Returns false if it gets none.
+    fn make_room(&mut self, cx: &mut HostParts, envelope: Envelope<'_>, message: &Message) -> bool {
+        let bytes = envelope.bytes.len();
+        match message {
+            Message::Update(update) => self.updates.try_reserve(cx.machine.state(), update, bytes),
+            Message::Query { id, prev, query } if !cx.machine.durable().value_ts().covers(prev) => {
+                let key = envelope.from.key;
+                let displaced = self.queries.reserve(&cx.machine, key, *id, query, bytes);
+                if displaced.is_empty() {
+                    return true;
+                }
+
+                cx.machine.give_up(&displaced, &mut cx.observer);
+                // The new query is counted with its refusal.
+                for other in displaced.iter().filter(|other| *other != id) {
+                    debug!(id = %other, "blocked query displaced");
+                    cx.observer.dropped(DropReason::Overloaded);
+                }
+                !displaced.contains(id)
+            }
+            _ => true,
+        }
     }
 
     /// Returns the first reason to refuse an update.

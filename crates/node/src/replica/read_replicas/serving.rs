@@ -7,7 +7,8 @@
 
 use crate::{
     protocol::{Change, RecentRecords},
-    replica::{DropReason, HostConfig, HostParts, state_machine::StateMachine},
+    replica::{DropReason, HostConfig, HostParts, authorization, state_machine::StateMachine},
+    transport::{Address, SenderKey},
     wire::{Pace, Packet, ReadReplicaAnswer, ReadReplicaPoll},
 };
 use chinwag_proto::membership::ReadReplicaProgress;
@@ -44,8 +45,8 @@ pub(in crate::replica) struct ReadReplicas {
     recent_bytes_max: usize,
     /// The latest records and the time of the last poll, while there are read replicas.
     recent: Option<(RecentRecords, Duration)>,
-    /// The unanswered poll of each read replica, with its arrival time.
-    held: BTreeMap<SocketAddr, (ReadReplicaPoll, Duration)>,
+    /// The unanswered poll of each read replica.
+    held: BTreeMap<SocketAddr, HeldPoll>,
     /// The read replicas in `held` that get their answers next.
     due: VecDeque<SocketAddr>,
     /// The earliest times for the next search in `held`, and for the next round.
@@ -54,6 +55,13 @@ pub(in crate::replica) struct ReadReplicas {
     wake_at: Option<Duration>,
     /// The time of the last poll of each read replica, so that an operator can find them.
     seen: BTreeMap<SocketAddr, Duration>,
+}
+
+#[derive(Debug)]
+struct HeldPoll {
+    poll: ReadReplicaPoll,
+    key: SenderKey,
+    since: Duration,
 }
 
 impl ReadReplicas {
@@ -83,15 +91,16 @@ impl ReadReplicas {
     pub fn on_poll(
         &mut self,
         now: Duration,
-        from: SocketAddr,
+        from: Address,
         poll: ReadReplicaPoll,
     ) -> Option<DropReason> {
-        if self.held.len() >= READ_REPLICAS_MAX && !self.held.contains_key(&from) {
+        let Address { socket: from, key, .. } = from;
+        if !self.held.contains_key(&from) && !self.has_room_for(key) {
             return Some(DropReason::Overloaded);
         }
 
         self.recent.get_or_insert_default().1 = now;
-        self.held.insert(from, (poll, now));
+        self.held.insert(from, HeldPoll { poll, key, since: now });
 
         if self.seen.insert(from, now).is_none() {
             self.seen.retain(|_, at| now < *at + RECENT_KEPT_FOR);
@@ -137,7 +146,7 @@ impl ReadReplicas {
         let mut sent_bytes = 0;
         while sent_bytes < SENT_BYTES_MAX
             && encoded.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() < ENCODED_BYTES_MAX
-            && let Some((to, (poll, _))) =
+            && let Some((to, HeldPoll { poll, .. })) =
                 self.due.pop_front().and_then(|address| self.held.remove_entry(&address))
         {
             if encoded.iter().all(|(encoded_poll, _)| *encoded_poll != poll) {
@@ -159,6 +168,18 @@ impl ReadReplicas {
         if self.due.is_empty() { self.wake_at } else { Some(now) }
     }
 
+    /// Returns whether a further read replica with this key can have its poll held.
+    fn has_room_for(&self, key: SenderKey) -> bool {
+        if self.held.len() >= READ_REPLICAS_MAX {
+            return false;
+        }
+
+        // Counting visits all polls, so skip it while no key can have reached its share.
+        let share_max = authorization::share_max(key, READ_REPLICAS_MAX);
+        self.held.len() < share_max
+            || self.held.values().filter(|held| held.key == key).count() < share_max
+    }
+
     /// Queues the held polls that are due, and computes when the next one will be.
     fn scan(&mut self, now: Duration, machine: &StateMachine) {
         if now < self.scan_from {
@@ -169,7 +190,7 @@ impl ReadReplicas {
 
         let round_from = self.round_from;
         let mut later = Vec::new();
-        for (address, (poll, since)) in &self.held {
+        for (address, HeldPoll { poll, since, .. }) in &self.held {
             let has_news = machine.node().has_news_for(machine.state(), &poll.progress);
             let expiry = *since + READ_REPLICA_POLL_HELD_FOR;
             let due_at = match poll.pace {

@@ -6,9 +6,9 @@
 //! The receiver chooses the chunk size. `wire/chunks.rs` has that rule, its limits and the timeouts.
 
 use crate::{
-    replica::{DropReason, HostError, HostParts, durability::outbox::Outbox},
+    replica::{DropReason, HostError, HostParts, authorization, durability::outbox::Outbox},
     storage::{Background, SnapshotWriter, StorageError, background::Task},
-    transport::Address,
+    transport::{Address, SenderKey},
     wire::{CHUNK_BYTES_MAX, Chunk, ChunkRequest, Packet, SNAPSHOT_IDLE_TIMEOUT, TransferId},
 };
 use chinwag_proto::causal::ClientId;
@@ -16,6 +16,7 @@ use std::{collections::VecDeque, time::Duration};
 use tracing::{debug, warn};
 
 /// Maximum number of concurrent transfers to read replicas, and separately to members. Other receivers retry.
+/// Read replicas that share a key get only one of these transfers, and so take turns.
 const TRANSFERS_MAX: usize = 2;
 
 /// The snapshots in transfer. Each holds up to three chunks in memory.
@@ -91,16 +92,25 @@ impl Snapshots {
                 return Some(DropReason::BackupInProgress);
             }
             (Receiver::Client(..), _) => &mut self.backup,
-            (Receiver::ReadReplica(_) | Receiver::Member(_), _) => {
+            (Receiver::ReadReplica(from) | Receiver::Member(from), _) => {
                 let is_member = matches!(to, Receiver::Member(_));
                 let slots =
                     if is_member { &mut self.for_members } else { &mut self.for_read_replicas };
                 let is_own =
                     |slot: &Option<Transfer>| slot.as_ref().is_some_and(|own| own.to == to);
                 let own = slots.iter().position(is_own);
-                match own.or_else(|| slots.iter().position(Option::is_none)) {
-                    Some(slot) => &mut slots[slot],
-                    None => return Some(DropReason::Overloaded),
+                let free = slots.iter().position(Option::is_none);
+                let taken =
+                    slots.iter().flatten().filter(|other| other.to.key() == from.key).count();
+
+                match (own, free) {
+                    (Some(own), _) => &mut slots[own],
+                    (None, Some(free))
+                        if taken < authorization::share_max(from.key, TRANSFERS_MAX) =>
+                    {
+                        &mut slots[free]
+                    }
+                    (None, _) => return Some(DropReason::Overloaded),
                 }
             }
         };
@@ -187,6 +197,16 @@ impl Snapshots {
             .into_iter()
             .chain(&mut self.for_read_replicas)
             .chain(&mut self.for_members)
+    }
+}
+
+impl Receiver {
+    fn key(self) -> SenderKey {
+        match self {
+            Self::ReadReplica(address) | Self::Member(address) | Self::Client(_, address) => {
+                address.key
+            }
+        }
     }
 }
 
@@ -303,7 +323,10 @@ fn send(to: Receiver, chunk: Chunk, outbox: &mut Outbox) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::fixtures::{MS, Parts, address, config, update};
+    use crate::{
+        replica::fixtures::{MS, Parts, address, config, update},
+        transport::KeyRole,
+    };
 
     struct Fixture(Snapshots, Parts);
 
@@ -333,6 +356,36 @@ mod tests {
             });
             dropped.map_or(Ok(chunk), Err)
         }
+
+        /// Returns whether the first request of the read replica at this port is accepted. A `length` of zero
+        /// ends its transfer.
+        fn accepts(&mut self, key: SenderKey, port: u16, length: u32) -> bool {
+            let to = Receiver::ReadReplica(Address { key, ..address(port).into() });
+            let request = ChunkRequest { transfer: [1; 16], offset: 0, length };
+            self.0.on_request(&mut self.1, to, request).is_none()
+        }
+    }
+
+    #[test]
+    fn read_replicas_with_one_key_take_turns() {
+        let mut host = Fixture::new();
+        let [shared, other] = [1, 2].map(|id| SenderKey { id, role: KeyRole::ReadReplica });
+        assert!(host.accepts(shared, 1, 8));
+
+        assert!(!host.accepts(shared, 2, 8));
+        assert!(host.accepts(other, 3, 8));
+
+        assert!(host.accepts(shared, 1, 0));
+        assert!(host.accepts(shared, 2, 8));
+    }
+
+    #[test]
+    fn cluster_without_keys_uses_both_transfers() {
+        let mut host = Fixture::new();
+
+        let accepted = [1, 2, 3].map(|port| host.accepts(SenderKey::OPERATOR, port, 8));
+
+        assert_eq!(accepted, [true, true, false]);
     }
 
     #[test]

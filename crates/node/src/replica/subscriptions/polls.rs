@@ -14,9 +14,10 @@ use super::{
 use crate::{
     protocol::{DurableState, ErasedQuery, ErasedService},
     replica::{
-        DropReason, Envelope, Observer, durability::outbox::Outbox, membership::startup::Lifecycle,
+        DropReason, Envelope, Observer, authorization, durability::outbox::Outbox,
+        membership::startup::Lifecycle,
     },
-    transport::Address,
+    transport::{Address, SenderKey},
     wire::{
         Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, PollError,
         PollResult, Reader,
@@ -28,7 +29,10 @@ use chinwag_proto::{
     service::{Keys, ServicePanic, ServiceTypes},
     storage::encoding,
 };
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 /// Maximum number of subscribers in other processes.
 pub const POLLS_MAX: usize = 12_000;
@@ -42,6 +46,8 @@ const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
 /// The polls that a replica holds, one for each client.
 pub(super) struct Polls {
     held: Schedule<ClientId, HeldPoll>,
+    /// The number of held polls for each key that has ever sent one. A key ring has a limited number of keys.
+    held_by_key: BTreeMap<SenderKey, usize>,
     /// The held polls, ordered by deadline. A poll leaves this set when it expires or is answered.
     expiries: BTreeSet<(Duration, ClientId)>,
     expire_at: Duration,
@@ -60,9 +66,9 @@ struct HeldPoll {
 
 impl Polls {
     pub fn new() -> Self {
-        let (expiries, replies) = Default::default();
+        let (held_by_key, expiries, replies) = Default::default();
         let (expire_at, released_until) = Default::default();
-        Self { held: Schedule::new(), expiries, expire_at, released_until, replies }
+        Self { held: Schedule::new(), held_by_key, expiries, expire_at, released_until, replies }
     }
 
     /// Returns when to call [`Polls::reply`] again, or `None` if no poll is held.
@@ -146,15 +152,25 @@ impl Polls {
 
         let client = poll.id.client;
         let address = envelope.from;
-        if self.held.len() >= POLLS_MAX && self.held.get(client).is_none() {
+        let earlier = self.held.get(client);
+        if self.held.len() >= POLLS_MAX && earlier.is_none() {
+            return Err(Refusal::Overloaded);
+        }
+
+        let key = address.key;
+        let is_retry = earlier.is_some_and(|earlier| earlier.address.key == key);
+        let taken = self.held_by_key.get(&key).copied().unwrap_or(0);
+        if taken >= authorization::share_max(key, POLLS_MAX) && !is_retry {
             return Err(Refusal::Overloaded);
         }
 
         let deadline = envelope.now + POLL_HELD_FOR;
-        if let Some(earlier) = self.held.get(client) {
+        if let Some(earlier) = earlier {
             self.expiries.remove(&(earlier.deadline, client));
+            *self.held_by_key.entry(earlier.address.key).or_default() -= 1;
         }
         self.expiries.insert((deadline, client));
+        *self.held_by_key.entry(key).or_default() += 1;
 
         let prefix = Prefix::from_query(&query, panics);
         let held = HeldPoll { id: poll.id, address, query, deadline };
@@ -227,6 +243,7 @@ impl Polls {
 
                 self.replies.extend(reply.map(|reply| (held.address, held.id, reply)));
                 self.expiries.remove(&(held.deadline, held.id.client));
+                *self.held_by_key.entry(held.address.key).or_default() -= 1;
                 None
             });
         }
