@@ -42,7 +42,13 @@ use chinwag_proto::{
     causal::ReplicaId,
     service::{Order, Service},
 };
-use chinwag_service::{dynamic::json, store::Store};
+use chinwag_service::{
+    dynamic::{
+        erased::{Erased, Part},
+        json,
+    },
+    store::Store,
+};
 use futures_util::StreamExt;
 use std::{
     error::Error,
@@ -59,7 +65,7 @@ pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const FRESH: &str = "Chinwag-Fresh";
 
 /// How many copies of an answer are in memory at the same time: the answer, and its JSON.
-const ANSWER_COPIES: usize = 2;
+pub const ANSWER_COPIES: usize = 2;
 
 /// How many copies of a parsed update or query a request keeps while it waits.
 const OPERATION_COPIES: usize = 2;
@@ -136,7 +142,7 @@ async fn update(
 ) -> Result {
     let (head, body) = request.into_parts();
     let text = read_body(body, api.body_bytes_max()).await?;
-    let op = json::parse_data(version.table(), &text).map_err(Problem::invalid)?;
+    let op = parse_body(&api, &rights, &version, &text).await?;
     run_update(&api, &rights, &head, op, Some((&text, &version))).await
 }
 
@@ -148,9 +154,9 @@ async fn query(
     request: Request,
 ) -> Result {
     let (head, body) = request.into_parts();
-    let query = json::parse_data(version.table(), &read_body(body, api.body_bytes_max()).await?)
-        .map_err(Problem::invalid)?;
-    let query = version.query(query)?;
+    let text = read_body(body, api.body_bytes_max()).await?;
+    let query = version.query(parse_body(&api, &rights, &version, &text).await?)?;
+    drop(text);
 
     if let Some(page) = store::downcast_store(&query)
         && let Some(sent) = page.with_lookahead()
@@ -167,6 +173,18 @@ async fn query(
         Ok(seen.respond(json_body(body)?))
     })
     .await
+}
+
+/// Parses an update or a query. A large one waits for its turn, because no quota covers its JSON tree, which
+/// can take a hundred times the memory of the text.
+async fn parse_body<P: Part>(
+    api: &Sessions,
+    rights: &Rights,
+    version: &ClientVersion,
+    text: &[u8],
+) -> Result<Erased<P>> {
+    let parse = || json::parse_data(version.table(), text);
+    api.convert(rights.token_name(), text.len(), parse).await.map_err(Problem::invalid)
 }
 
 /// Sends an update to the cluster. If the client sent JSON, `source` is this JSON and the service version in
@@ -303,7 +321,7 @@ pub async fn run_query(
         if bytes > BODY_BYTES_FREE && reserved.is_none() {
             drop(answer);
         } else {
-            let response = api.convert(bytes, || respond(answer, seen)).await?;
+            let response = api.convert(name, bytes, || respond(answer, seen)).await?;
             match charge_response(api, name, response, reserved).await {
                 Ok(response) => return Ok(response),
                 Err(response_bytes) => needed = needed.max(response_bytes),

@@ -71,7 +71,7 @@ const PARSED_MEMORY_BYTES: usize = 64 << 20;
 pub const KEY_OVERHEAD_BYTES: usize = 56;
 
 /// An answer with more bytes than this is *large*. Smaller ones take at most 32 MiB in all sessions together.
-pub const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
+const SMALL_ANSWER_BYTES_MAX: usize = 64 << 10;
 
 /// The state that all requests of a server share: the session pool, the quotas and the credentials.
 pub struct Sessions {

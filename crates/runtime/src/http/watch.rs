@@ -9,9 +9,11 @@ use crate::{
     http::{
         access::Rights,
         bodies::{self, Empty, PrefixEvent},
+        connections::lock,
         middleware::{BODY_BYTES_FREE, HeadMemory},
         problem::Problem,
         quota::Permit,
+        routes::ANSWER_COPIES,
         session_tokens::SessionTokens,
         sessions::{Api, KEY_OVERHEAD_BYTES, Session, Sessions},
         store::{downcast_store, erase_store},
@@ -37,7 +39,7 @@ use chinwag_service::{dynamic::json, store::StoreQuery};
 use futures_util::{StreamExt, stream::unfold};
 use std::{
     convert::Infallible,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError, Weak},
     time::Duration,
 };
 use tokio::time::timeout;
@@ -212,11 +214,39 @@ pub struct LocalSubscriptions {
     /// A cache of the last encoded event. One entry is enough, because subscribers of the same query get a
     /// notification one after the other.
     last: Mutex<Option<(Arc<Notification>, Bytes)>>,
+    /// The notifications that wait for their conversion. The quota for responses limits their number.
+    conversions: Mutex<Vec<Weak<Conversion>>>,
+}
+
+/// A notification on its way to JSON. The watches of one access token share it, because a change with many
+/// watchers would otherwise fill their quota with reservations for the same bytes.
+struct Conversion {
+    token_name: String,
+    notification: Arc<Notification>,
+    event: OnceLock<Option<Bytes>>,
+    memory: Permit,
 }
 
 impl LocalSubscriptions {
     pub fn new(subscriptions: Subscriptions) -> Arc<Self> {
-        Arc::new(Self { subscriptions, last: Mutex::default() })
+        Arc::new(Self { subscriptions, last: Mutex::default(), conversions: Mutex::default() })
+    }
+
+    fn find_conversion(
+        &self,
+        name: &str,
+        notification: &Arc<Notification>,
+    ) -> Option<Arc<Conversion>> {
+        let conversions = lock(&self.conversions);
+        conversions.iter().rev().filter_map(Weak::upgrade).find(|conversion| {
+            Arc::ptr_eq(&conversion.notification, notification) && conversion.token_name == name
+        })
+    }
+
+    fn add_conversion(&self, conversion: &Arc<Conversion>) {
+        let mut conversions = lock(&self.conversions);
+        conversions.retain(|other| other.strong_count() > 0);
+        conversions.push(Arc::downgrade(conversion));
     }
 
     fn encode_event(
@@ -359,6 +389,13 @@ impl From<ClientError> for End {
     }
 }
 
+/// The result of an attempt to encode a notification.
+enum Encoded {
+    Event(Bytes),
+    /// The quota has no room. The watch must wait for this number of bytes.
+    NeedsMemory(usize),
+}
+
 /// The subscription of one connection.
 struct Watcher {
     source: Source,
@@ -383,35 +420,98 @@ impl Watcher {
             let Ok(next) = timeout(KEEP_ALIVE_INTERVAL, self.receive()).await else {
                 return Ok(Bytes::from_static(b":\n\n"));
             };
-            let (mut event, after) = next?;
+            let (notification, bytes) = next?;
+            let after = Since::Cursor(notification.cursor.clone());
 
-            let bytes = event.len();
-            if bytes > BODY_BYTES_FREE {
-                let memory = self.api.response_memory();
-                let Some(permit) = memory.try_extend(self.rights.token_name(), reserved, bytes)
-                else {
-                    // A new subscription would not report the end of this isolation.
-                    if self.is_isolated {
-                        let reason = "the server has no memory for the next event";
-                        return Err(End::Interrupted(reason.to_owned()));
-                    }
+            let needed = match self.encode_within_quota(notification, bytes, reserved).await? {
+                Encoded::Event(event) => {
+                    self.since = after;
+                    return Ok(event);
+                }
+                Encoded::NeedsMemory(needed) => needed,
+            };
 
-                    // Free the event while waiting for memory. Resubscribing delivers its updates again.
-                    drop(event);
-                    reserved = Some(self.wait_for_memory(bytes).await?);
-                    self.resume().map_err(|error| error.to_string())?;
-                    continue;
-                };
-                event = permit.attach(event);
+            // A new subscription would not report the end of this isolation.
+            if self.is_isolated {
+                let reason = "the server has no memory for the next event";
+                return Err(End::Interrupted(reason.to_owned()));
             }
 
-            self.since = after;
-            return Ok(event);
+            // The notification is freed while we wait for memory. Resubscribing delivers its updates again.
+            reserved = Some(self.wait_for_memory(needed).await?);
+            self.resume().map_err(|error| error.to_string())?;
         }
     }
 
-    /// Returns the next event with its cursor. Dropping the future loses no event.
-    async fn receive(&mut self) -> Result<(Bytes, Since), End> {
+    /// Encodes a notification of this size in bytes, and charges the event to the access token. `reserved` is
+    /// the memory for which the watch has waited.
+    async fn encode_within_quota(
+        &mut self,
+        notification: Arc<Notification>,
+        bytes: usize,
+        mut reserved: Option<Permit>,
+    ) -> Result<Encoded, End> {
+        let name = self.rights.token_name();
+        let memory = self.api.response_memory();
+        let (service, query) = (self.version.table(), &self.query);
+        let local = match &self.source {
+            Source::Replica(_, local) => Some(&**local),
+            Source::Cluster(_) => None,
+        };
+        let encode = || match local {
+            Some(local) => local.encode_event(service, Arc::clone(&notification), query),
+            None => encode_event(service, &notification, query),
+        };
+
+        let event = if bytes <= BODY_BYTES_FREE {
+            encode()
+        } else {
+            // Reserve the memory first, or clients that never read would keep us busy with events that we
+            // drop. A watch that has waited keeps its place, even if its notification has grown a little.
+            let enough = if reserved.is_some() { bytes } else { ANSWER_COPIES * bytes };
+            let conversion =
+                match local.and_then(|local| local.find_conversion(name, &notification)) {
+                    Some(conversion) => conversion,
+                    None => {
+                        let Some(permit) = memory.try_extend(name, reserved.take(), enough) else {
+                            return Ok(Encoded::NeedsMemory(ANSWER_COPIES * bytes));
+                        };
+                        let conversion = Arc::new(Conversion {
+                            token_name: name.to_owned(),
+                            notification: Arc::clone(&notification),
+                            event: OnceLock::new(),
+                            memory: permit,
+                        });
+                        if let Some(local) = local {
+                            local.add_conversion(&conversion);
+                        }
+                        conversion
+                    }
+                };
+
+            let event = self
+                .api
+                .convert(name, bytes, || conversion.event.get_or_init(encode).clone())
+                .await;
+            // The last watch takes over the reservation for its event.
+            if let Some(conversion) = Arc::into_inner(conversion) {
+                reserved = reserved.or(Some(conversion.memory));
+            }
+            event
+        };
+        let event = event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?;
+
+        if event.len() <= BODY_BYTES_FREE {
+            return Ok(Encoded::Event(event));
+        }
+        Ok(match memory.try_extend(name, reserved, event.len()) {
+            Some(permit) => Encoded::Event(permit.attach(event)),
+            None => Encoded::NeedsMemory(event.len().max(ANSWER_COPIES * bytes)),
+        })
+    }
+
+    /// Returns the next notification with its encoded size in bytes. Dropping the future loses none.
+    async fn receive(&mut self) -> Result<(Arc<Notification>, usize), End> {
         let next = match &mut self.source {
             Source::Replica(subscription, _) => {
                 match (subscription.next().await, subscription.failure()) {
@@ -435,14 +535,8 @@ impl Watcher {
             return Err(ClientError::AnswerTooLarge { bytes: bytes as u64 }.into());
         }
 
-        let after = Since::Cursor(next.cursor.clone());
-        let event = match &self.source {
-            Source::Replica(_, local) => {
-                local.encode_event(self.version.table(), next, &self.query)
-            }
-            Source::Cluster(_) => encode_event(self.version.table(), &next, &self.query),
-        };
-        Ok((event.ok_or_else(|| "the notification cannot be written as JSON".to_owned())?, after))
+        let update_bytes: usize = next.updates.iter().map(|seen| seen.op.size().unwrap_or(0)).sum();
+        Ok((next, bytes + update_bytes))
     }
 
     /// Removes the updates of keys that the client may not read. A service that does not implement

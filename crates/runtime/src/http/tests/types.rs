@@ -2,12 +2,16 @@
 //! service.
 
 use super::common::{Cluster, open_to_all};
+use crate::http::Api;
+use axum::{body::Body, extract::ConnectInfo, http::Request};
+use chinwag_node::protocol::ServiceVTable;
 use chinwag_proto::service::{AppliedUpdate, Service};
 use chrono::{DateTime, Utc};
 use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::SocketAddr};
+use tower::ServiceExt;
 use uuid::Uuid;
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -77,5 +81,29 @@ fn ordinary_types_come_back_unchanged() {
         let found = cluster.ask(1, "POST query", &session, &event.to_string());
 
         assert_eq!(found.body, json!({ "answer": [event] }), "{done:?}");
+    }
+}
+
+/// A mounted router runs on the threads of its program, which have a stack of 2 MiB, like that of this test.
+#[tokio::test]
+async fn deepest_json_fits_the_stack_of_a_mounted_router() {
+    let cluster = Cluster::start::<Events>(1, &open_to_all());
+    let service = ServiceVTable::for_service::<Events>();
+    let api = Api::new(service, cluster.configs[0].clone(), &open_to_all(), None).unwrap();
+
+    for (levels, status) in [(120, 200), (100_000, 400)] {
+        let other = format!("{}0{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
+        let payment = format!(r#""id":"{}","at":"2024-02-29T23:59:59Z","price":"1""#, Uuid::max());
+        let event = format!(r#"{{"kind":"Paid",{payment},"other":{other}}}"#);
+
+        for path in ["/v1/update", "/v1/query"] {
+            let request = Request::post(path)
+                .header("Host", "localhost")
+                .extension(ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 9))));
+            let request = request.body(Body::from(event.clone())).unwrap();
+            let response = api.router().oneshot(request).await.unwrap();
+
+            assert_eq!(response.status(), status, "{path} with {levels} levels");
+        }
     }
 }
