@@ -109,11 +109,11 @@ impl Host {
         let Sender::Replica(peer) = envelope.header.sender else { return Ok(()) };
         let arrival = peers::Arrival::new(envelope, peer, packet);
         let claim = envelope.header.member_epoch();
+        let relation = || self.cx.machine.node().relation(self.cx.machine.durable(), peer, claim);
+        let is_removed = peer != ReplicaId::READ_REPLICA && relation() == Relation::Removed;
 
-        if peer != ReplicaId::READ_REPLICA
-            && self.cx.machine.node().relation(self.cx.machine.durable(), peer, claim)
-                == Relation::Removed
-        {
+        // A replica without data stops if it hears from another cluster, which a revoked key must not cause.
+        if is_removed && !self.cx.outbox.codec().names_other_cluster(envelope.header) {
             self.peers.verify_membership(&mut self.cx, &arrival, &self.configuration)?;
         } else if self.role.is_member() && envelope.header.kind != payload::Kind::Notice {
             let notice =

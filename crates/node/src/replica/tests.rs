@@ -10,6 +10,7 @@ use super::{
 use crate::{
     protocol::{Change, Message, Update},
     storage::Storage,
+    transport::{Address, KeyRole, SenderKey},
     wire::{
         Chunk, ChunkRequest, ClusterId, Codec, InstanceId, Pace, Packet, ReadReplicaPoll, Rejection,
     },
@@ -50,6 +51,25 @@ fn open(config: HostConfig, storage: TestStorage) -> Host {
 fn deliver(host: &mut Host, sender: Sender, packet: &Packet) -> Result<Output, HostError> {
     let bytes = config().codec.encode(sender, packet).unwrap();
     host.handle(MS, Input::Message { from: address(1).into(), bytes: &bytes })
+}
+
+#[test]
+fn revoked_key_cannot_pose_as_another_cluster() {
+    let mut revoking = config();
+    revoking.node.settings.revoked.insert(2);
+    let mut host = open(revoking, TestStorage::default());
+    let mut codec = Codec { identity: Some([1; 8]), ..config().codec };
+    codec.member_epoch.generation = 9;
+    let replica_ts = MEMBERS.zero().with(PEER, 5);
+    let heartbeat = Packet::Heartbeat { replica_ts, sent_at: Duration::ZERO };
+    let bytes = codec.encode(Sender::Replica(PEER), &heartbeat).unwrap();
+    let from =
+        Address { key: SenderKey { id: 2, role: KeyRole::ReadReplica }, ..address(1).into() };
+
+    let output = host.handle(MS, Input::Message { from, bytes: &bytes });
+
+    assert!(output.is_ok(), "{:?}", output.err());
+    assert_eq!(host.status().conflicts, []);
 }
 
 #[test]
