@@ -17,7 +17,7 @@ use super::{
     busy::PING,
     connection::{Change, Connection, Remote, WINDOW_BYTES, settings},
     inbox::Inbox,
-    streams::{Arrival, Limits, SharedMemory, Streams},
+    streams::{Arrival, Budget, Limits, Memory, Streams},
     tls::{Caller, Hello, Refused, Rejection, Tls},
 };
 use crate::{
@@ -120,8 +120,9 @@ pub(super) struct Endpoint {
     /// When to wake each connection. A timer may fire early, because it is not updated when a deadline moves
     /// later, as most do.
     timers: BTreeSet<(Instant, ConnectionHandle)>,
-    client_memory: SharedMemory,
-    untrusted_peer_memory: SharedMemory,
+    client_memory: Budget,
+    /// The budget of the connections on which read replicas are peers.
+    read_replica_memory: Budget,
     last_number: u32,
     read_buffer: Option<ReadBuffer>,
     write_buffer: Vec<u8>,
@@ -246,8 +247,8 @@ impl Endpoint {
             sessions: BTreeMap::new(),
             changed: BTreeSet::new(),
             timers: BTreeSet::new(),
-            client_memory: Arc::default(),
-            untrusted_peer_memory: Arc::default(),
+            client_memory: Budget::default(),
+            read_replica_memory: Budget::default(),
             last_number: 0,
             read_buffer: None,
             write_buffer: Vec::new(),
@@ -396,13 +397,25 @@ impl Endpoint {
             self.write_buffer = buffer;
 
             self.set_timer(handle);
+
+            // A closed connection keeps its memory while it lingers, and the other end can prolong that by
+            // feigning a long round trip. A revoked key must not have this power.
+            let connection = &self.connections[&handle].connection;
+            let holds_memory = connection.streams.memory.used() > 0;
+            if holds_memory && self.is_revoked(connection) && self.closing.contains(&handle) {
+                self.stop_lingering(handle);
+            }
         }
 
         while self.closing.len() > CLOSING_MAX {
-            let oldest = self.closing[0];
-            self.quic.handle_event(oldest, EndpointEvent::drained());
-            self.forget(oldest);
+            self.stop_lingering(self.closing[0]);
         }
+    }
+
+    /// Forgets a closed connection early. If its last packet was lost, the other end gets a stateless reset.
+    fn stop_lingering(&mut self, handle: ConnectionHandle) {
+        self.quic.handle_event(handle, EndpointEvent::drained());
+        self.forget(handle);
     }
 
     fn transmit(&mut self, transmit: &Transmit, buffer: &[u8]) {
@@ -629,42 +642,40 @@ impl Endpoint {
         self.last_number = number;
 
         let address = canonical(quic.remote_address());
-        let streams = self.streams(remote);
+        // No message passes during the handshake, and afterwards `set_limits` replaces these streams.
+        let limits = Limits { message_bytes_max: 0, has_gossip: false, is_untrusted_peer: false };
+        let streams = Streams::new(limits, Memory::unshared());
         let connection = Connection::new(now, quic, streams, remote, address, number);
         self.connections.insert(handle, Entry { connection, wake_at: None });
         self.changed.insert(handle);
     }
 
-    fn streams(&self, remote: Remote) -> Streams {
-        let client_limits = if remote == Remote::Client { self.serving } else { None };
-        let message_bytes_max =
-            client_limits.map_or(MESSAGE_BYTES_MAX, |own| own.request_bytes_max);
-        // Peers do not share the clients' memory budget, because clients could otherwise crowd out gossip.
-        let total =
-            if client_limits.is_some() { Arc::clone(&self.client_memory) } else { Arc::default() };
-        let limits = Limits {
-            message_bytes_max,
-            has_gossip: remote == Remote::Peer,
-            is_untrusted_peer: false,
-        };
-        Streams::new(limits, total)
-    }
-
-    /// Gives a new connection with a peer the limits of the peer's key, whichever end has dialed.
-    fn set_peer_limits(&mut self, handle: ConnectionHandle) {
+    /// Gives a new connection the limits of the other end's key, whichever end has dialed.
+    fn set_limits(&mut self, handle: ConnectionHandle) {
         let connection = &self.connections[&handle].connection;
-        let is_untrusted_peer = self.is_revoked(connection) || is_read_replica(connection);
-        let total = if is_untrusted_peer {
-            Arc::clone(&self.untrusted_peer_memory)
-        } else {
-            Arc::default()
+        let Some(key) = connection.holder.as_ref().map(|holder| holder.key) else { return };
+        let remote = connection.remote;
+        let is_peer = remote == Remote::Peer;
+        let is_revoked = self.is_revoked(connection);
+        let is_read_replica = key.role == KeyRole::ReadReplica;
+
+        // Peers do not share the clients' memory budget, because clients could otherwise crowd out gossip.
+        let memory = match remote {
+            Remote::Client => self.client_memory.memory_for(key),
+            Remote::Peer if is_revoked => Memory::for_revoked_peer(),
+            Remote::Peer if is_read_replica => self.read_replica_memory.memory_for(key),
+            Remote::Peer | Remote::Replica => Memory::unshared(),
         };
-        let limits =
-            Limits { message_bytes_max: MESSAGE_BYTES_MAX, has_gossip: true, is_untrusted_peer };
+        let message_bytes_max = match self.serving {
+            Some(serving) if remote == Remote::Client => serving.request_bytes_max,
+            _ => MESSAGE_BYTES_MAX,
+        };
+        let is_untrusted_peer = is_peer && (is_revoked || is_read_replica);
+        let limits = Limits { message_bytes_max, has_gossip: is_peer, is_untrusted_peer };
 
         let connection = self.connection(handle);
-        connection.streams = Streams::new(limits, total);
-        if !is_untrusted_peer {
+        connection.streams = Streams::new(limits, memory);
+        if is_peer && !is_untrusted_peer {
             connection.quic.set_send_window(WINDOW_BYTES.into());
             connection.quic.set_receive_window(WINDOW_BYTES.into());
         }
@@ -694,9 +705,7 @@ impl Endpoint {
             return self.connection(handle).reject(now, rejection);
         }
 
-        if self.connection(handle).remote == Remote::Peer {
-            self.set_peer_limits(handle);
-        }
+        self.set_limits(handle);
         let connection = self.connection(handle);
         connection.streams.open(&mut connection.quic);
         if self.has_untrusted_key(&self.connections[&handle].connection) {
@@ -713,7 +722,7 @@ impl Endpoint {
             return;
         }
         if self.connection(handle).streams.is_untrusted_peer() {
-            self.evict_untrusted_peers(now, Some(handle));
+            self.evict_untrusted_peers(now, handle);
         }
 
         // A route forgets the connection that it is dialing when the primary key changes. Such a connection
@@ -734,7 +743,7 @@ impl Endpoint {
 
     /// Evicts the connections beyond [`REVOKED_CONNECTIONS_MAX`] and [`READ_REPLICA_CONNECTIONS_MAX`], but
     /// never the `new` one.
-    fn evict_untrusted_peers(&mut self, now: Instant, new: Option<ConnectionHandle>) {
+    fn evict_untrusted_peers(&mut self, now: Instant, new: ConnectionHandle) {
         let mut revoked = Vec::new();
         let mut read_replicas = Vec::new();
         for (handle, Entry { connection, .. }) in &self.connections {
@@ -749,7 +758,7 @@ impl Endpoint {
             [(revoked, REVOKED_CONNECTIONS_MAX), (read_replicas, READ_REPLICA_CONNECTIONS_MAX)]
         {
             for _ in limit..group.len() {
-                let others = group.iter().copied().filter(|handle| Some(*handle) != new);
+                let others = group.iter().copied().filter(|handle| *handle != new);
                 self.evict(now, self.of_busiest_key(others));
             }
         }
@@ -884,17 +893,17 @@ impl Endpoint {
 
     /// See [`Transport::set_revoked`](chinwag_node::transport::Transport::set_revoked).
     pub fn set_revoked(&mut self, now: Instant, keys: &BTreeSet<KeyId>) {
+        let changed: BTreeSet<_> = self.revoked.symmetric_difference(keys).copied().collect();
         self.revoked.clone_from(keys);
-        self.close_untrusted(now);
 
-        // The holder of a key may have opened any number of connections before its revocation.
-        for Entry { connection, .. } in self.connections.values_mut() {
-            let is_revoked = connection.holder.iter().any(|holder| keys.contains(&holder.key.id));
-            if is_revoked && connection.remote == Remote::Peer {
-                connection.streams.distrust();
-            }
+        // A connection gets its limits when it begins, and its queues and windows cannot be taken back. So it
+        // ends, and a revoked peer is told to stop when it has dialed again.
+        let ending = self.connections.iter().filter(|(_, entry)| {
+            entry.connection.holder.iter().any(|holder| changed.contains(&holder.key.id))
+        });
+        for handle in ending.map(|(handle, _)| *handle).collect::<Vec<_>>() {
+            self.end(now, handle);
         }
-        self.evict_untrusted_peers(now, None);
     }
 
     /// Returns why the replica at this address refused the last connection, until a new handshake begins.
@@ -968,10 +977,6 @@ impl Route {
         self.waiting_bytes = 0;
         mem::take(&mut self.waiting)
     }
-}
-
-fn is_read_replica(connection: &Connection) -> bool {
-    connection.holder.iter().any(|holder| holder.key.role == KeyRole::ReadReplica)
 }
 
 fn caller(remote: Remote) -> Caller {

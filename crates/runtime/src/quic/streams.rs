@@ -10,7 +10,11 @@
 
 use super::TransportDrop;
 use bytes::Bytes;
-use chinwag_node::wire::{UNTRUSTED_PEER_BYTES_MAX, payload::is_gossip};
+use chinwag_node::{
+    transport::{KeyRole, SenderKey},
+    wire::{UNTRUSTED_PEER_BYTES_MAX, payload::is_gossip},
+};
+use chinwag_proto::membership::KeyId;
 use quinn_proto::{Connection, Dir, ReadError, StreamEvent, StreamId, VarInt, WriteError};
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -30,12 +34,20 @@ pub(super) const SHORT_BYTES_MAX: usize = 8 << 10;
 /// Maximum size of the messages that one connection sends and receives concurrently, in bytes.
 const CONNECTION_BYTES_MAX: usize = 128 << 20;
 
-/// Maximum size of the queued and the long messages of all clients at one replica, in bytes. All untrusted
-/// peers together have a second budget of this size.
+/// Replaces [`CONNECTION_BYTES_MAX`] for a peer with a revoked key, which gets only the notice to stop.
+const REVOKED_BYTES_MAX: usize = 1 << 20;
+
+/// Maximum size of the queued and the long messages of all clients at one replica, in bytes. All read
+/// replicas together have a second budget of this size.
 pub(super) const CLIENT_BYTES_MAX: usize = 256 << 20;
 
-/// The bytes that a client's connection can use even if others have exhausted [`CLIENT_BYTES_MAX`].
-const GUARANTEED_BYTES: usize = 16 << 10;
+/// The part of a [`Budget`] that one key of a read replica can take. Other keys can take all of it, because
+/// their holders could also delete all data, and because many processes share them.
+const READ_REPLICA_KEY_BYTES_MAX: usize = CLIENT_BYTES_MAX / 4 * 3;
+
+/// The bytes that a connection can use even if others have exhausted its [`Budget`]. They are not charged to
+/// the budget, because a key could otherwise take the part that it must leave, with many connections.
+pub(super) const GUARANTEED_BYTES: usize = 16 << 10;
 
 /// A batch of short messages is passed to QUIC when it reaches this size, without waiting for the next flush.
 const BATCH_BYTES: usize = 4 << 10;
@@ -46,9 +58,6 @@ const HEADER_BYTES: usize = 8;
 /// The indexes of the two *ordered* streams, each of which carries many messages in order.
 const SHORT: usize = 0;
 const GOSSIP: usize = 1;
-
-/// The bytes that the connections of all clients hold together.
-pub(super) type SharedMemory = Arc<AtomicUsize>;
 
 /// A message that has arrived, with the number of its session; or the reason why one was dropped.
 pub(super) type Arrival = Result<(u32, Vec<u8>), TransportDrop>;
@@ -107,27 +116,33 @@ struct Incoming {
     bytes_to_skip: usize,
 }
 
-/// Accounts for the bytes that a connection holds. Dropping this value returns them to the shared budget.
+/// The memory that a group of connections shares, up to [`CLIENT_BYTES_MAX`].
+#[derive(Default)]
+pub(super) struct Budget {
+    total: Arc<AtomicUsize>,
+    /// The part of `total` that each key of a read replica holds. Only the operator can issue further keys.
+    by_key: BTreeMap<KeyId, Arc<AtomicUsize>>,
+}
+
+/// Accounts for the bytes that a connection holds. Dropping this value returns them to its [`Budget`].
 pub(super) struct Memory {
     used: usize,
-    total: SharedMemory,
+    bytes_max: usize,
+    total: Arc<AtomicUsize>,
+    /// The part of `total` that the connection's key holds, if it is the key of a read replica.
+    of_key: Option<Arc<AtomicUsize>>,
 }
 
 impl Streams {
-    pub fn new(limits: Limits, total: SharedMemory) -> Self {
+    pub fn new(limits: Limits, memory: Memory) -> Self {
         Self {
             ordered: Default::default(),
             batch: Vec::new(),
             long: VecDeque::new(),
             incoming: BTreeMap::new(),
-            memory: Memory { used: 0, total },
+            memory,
             limits,
         }
-    }
-
-    /// Applies the limits of an untrusted peer to all further messages.
-    pub fn distrust(&mut self) {
-        self.limits.is_untrusted_peer = true;
     }
 
     pub fn is_untrusted_peer(&self) -> bool {
@@ -392,17 +407,46 @@ impl Incoming {
     }
 }
 
+impl Budget {
+    /// Returns the account of a new connection with the holder of `key`.
+    pub fn memory_for(&mut self, key: SenderKey) -> Memory {
+        let of_key = match key.role {
+            KeyRole::ReadReplica => Some(Arc::clone(self.by_key.entry(key.id).or_default())),
+            KeyRole::Client | KeyRole::Member | KeyRole::Operator => None,
+        };
+        Memory { used: 0, bytes_max: CONNECTION_BYTES_MAX, total: Arc::clone(&self.total), of_key }
+    }
+}
+
 impl Memory {
-    /// Reserves `bytes`. Returns false if that would exceed the limit of the connection or of all clients.
+    /// Returns the account of a connection that shares no budget with others.
+    pub fn unshared() -> Self {
+        Self { used: 0, bytes_max: CONNECTION_BYTES_MAX, total: Arc::default(), of_key: None }
+    }
+
+    /// Returns the account of a connection with a revoked peer, which takes nothing from any budget.
+    pub fn for_revoked_peer() -> Self {
+        Self { used: 0, bytes_max: REVOKED_BYTES_MAX, total: Arc::default(), of_key: None }
+    }
+
+    /// Reserves `bytes`. Returns false if that exceeds the limit of the connection, its key or its budget.
     pub fn take(&mut self, bytes: usize) -> bool {
         let used = self.used + bytes;
-        let is_exhausted = self.total.load(Relaxed) + bytes > CLIENT_BYTES_MAX;
-        if used > CONNECTION_BYTES_MAX || (is_exhausted && used > GUARANTEED_BYTES) {
+        let charge = charged(used) - charged(self.used);
+        let exceeds_budget = self.total.load(Relaxed) + charge > CLIENT_BYTES_MAX;
+        let exceeds_share = self
+            .of_key
+            .as_ref()
+            .is_some_and(|of_key| of_key.load(Relaxed) + charge > READ_REPLICA_KEY_BYTES_MAX);
+        if used > self.bytes_max || exceeds_budget || exceeds_share {
             return false;
         }
 
         self.used = used;
-        self.total.fetch_add(bytes, Relaxed);
+        self.total.fetch_add(charge, Relaxed);
+        if let Some(of_key) = &self.of_key {
+            of_key.fetch_add(charge, Relaxed);
+        }
         true
     }
 
@@ -411,14 +455,17 @@ impl Memory {
         self.total.load(Relaxed) < CLIENT_BYTES_MAX / 2 && self.take(bytes)
     }
 
-    #[cfg(test)]
     pub fn used(&self) -> usize {
         self.used
     }
 
     fn release(&mut self, bytes: usize) {
+        let refund = charged(self.used) - charged(self.used - bytes);
         self.used -= bytes;
-        self.total.fetch_sub(bytes, Relaxed);
+        self.total.fetch_sub(refund, Relaxed);
+        if let Some(of_key) = &self.of_key {
+            of_key.fetch_sub(refund, Relaxed);
+        }
     }
 }
 
@@ -426,6 +473,11 @@ impl Drop for Memory {
     fn drop(&mut self) {
         self.release(self.used);
     }
+}
+
+/// Returns how many of the bytes that a connection uses count towards its budget.
+fn charged(used: usize) -> usize {
+    used.saturating_sub(GUARANTEED_BYTES)
 }
 
 fn is_ordered(id: StreamId) -> bool {

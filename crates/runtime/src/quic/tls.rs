@@ -120,8 +120,8 @@ impl Tls {
         Ok(())
     }
 
-    /// Returns whether a replica keeps a connection after a reload or a revocation. A revoked peer stays
-    /// connected so that it can be told to stop. Otherwise it would keep serving.
+    /// Returns whether a replica keeps a new connection, or an old one after a reload. A revoked peer may
+    /// connect so that it can be told to stop. Otherwise it would keep serving.
     pub fn trusts(&self, caller: Caller, identity: &Identity, revoked: &BTreeSet<KeyId>) -> bool {
         let is_revoked_client = caller == Caller::Client && revoked.contains(&identity.key.id);
         self.ring.find_by_root(&identity.root_name).is_some() && !is_revoked_client

@@ -5,7 +5,7 @@ mod handshakes;
 
 use super::{
     endpoint::{Endpoint, split_channel},
-    streams::{Limits, SHORT_BYTES_MAX, Streams},
+    streams::{Budget, CLIENT_BYTES_MAX, GUARANTEED_BYTES, SHORT_BYTES_MAX},
     *,
 };
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 };
 use chinwag_node::{
     protocol::{Message, ServiceVTable},
-    transport::{Address, CongestionControl, KeyRole, RESPONSE_TIMEOUT, Transport},
+    transport::{Address, CongestionControl, KeyRole, RESPONSE_TIMEOUT, SenderKey, Transport},
     wire::{ClusterId, Codec, LinkError, Packet, payload::Kind},
 };
 use chinwag_proto::{
@@ -371,20 +371,47 @@ fn read_replica_key_displaces_only_its_own_connections() {
     assert!(member.link(honest.address()).is_some_and(|link| link.window_bytes > 0));
 }
 
+/// The member's transport is locked meanwhile, so no timer can end the closed connection.
 #[test]
-fn revocation_ends_the_surplus_connections_of_a_peer() {
+fn revocation_frees_the_queues_of_a_peer_at_once() {
     let mut keys = Keys::new();
-    let key = keys.issue_as("paris", KeyRole::Member);
-    let mut removed = [(); endpoint::REVOKED_CONNECTIONS_MAX + 2].map(|()| replica(key.clone()));
+    let mut edge = replica(keys.issue_as("edge", KeyRole::ReadReplica));
     let mut member = replica(keys.replica_key());
-    for one in &mut removed {
-        send(one, member.address(), pull());
-        receive(&mut member);
-    }
+    send(&mut edge, member.address(), pull());
+    receive(&mut member);
 
-    member.set_revoked(&[removed[0].key().id].into());
+    let used_bytes = member.driver().with(|endpoint| {
+        let now = Instant::now();
+        endpoint.send_to_replica(now, 0, edge.address(), [pull(), vec![0; 1 << 20]].concat());
+        endpoint.set_revoked(now, &[edge.key().id].into());
+        endpoint.flush(now);
+        endpoint.used_bytes()
+    });
 
-    assert_eq!(member.drops().get(&TransportDrop::ConnectionLimit), Some(&2));
+    assert!(used_bytes.is_empty(), "{used_bytes:?}");
+    wait_until(|| {
+        send(&mut edge, member.address(), pull());
+        member.receive(STOP_POLL).unwrap().is_some()
+    });
+}
+
+#[test]
+fn revoked_peer_gets_little_memory() {
+    let mut keys = Keys::new();
+    let mut edge = replica(keys.issue_as("edge", KeyRole::ReadReplica));
+    let mut member = replica(keys.replica_key());
+    member.set_revoked(&[edge.key().id].into());
+    send(&mut edge, member.address(), pull());
+    receive(&mut member);
+
+    member.driver().with(|endpoint| {
+        let notice = vec![Kind::Notice as u8; 1 << 10];
+        for _ in 0..2_048 {
+            endpoint.send_to_replica(Instant::now(), 0, edge.address(), notice.clone());
+        }
+    });
+
+    assert!(member.drops().contains_key(&TransportDrop::QueueFull));
 }
 
 /// The member dials here, so the limit does not depend on the admission of a caller. The short message
@@ -397,11 +424,11 @@ fn long_message_of_an_untrusted_peer_is_skipped() {
         let mut keys = Keys::new();
         let mut peer = replica(keys.issue_as("paris", role));
         let mut member = replica(keys.replica_key());
-        send(&mut member, peer.address(), pull());
-        receive(&mut peer);
         if role == KeyRole::Member {
             member.set_revoked(&[peer.key().id].into());
         }
+        send(&mut member, peer.address(), vec![Kind::Notice as u8]);
+        receive(&mut peer);
 
         send(&mut peer, member.address(), gossip(300_000));
         send(&mut peer, member.address(), gossip(10));
@@ -543,23 +570,35 @@ fn long_messages_free_their_memory_at_both_ends() {
 
 #[test]
 fn clients_have_a_common_limit_until_their_connections_end() {
-    let total = Arc::default();
-    let limits = Limits {
-        message_bytes_max: REQUEST_BYTES_MAX,
-        has_gossip: false,
-        is_untrusted_peer: false,
-    };
+    let mut budget = Budget::default();
     let [mut first, mut second, mut third] =
-        [(); 3].map(|()| Streams::new(limits, Arc::clone(&total)).memory);
-    let half = streams::CLIENT_BYTES_MAX / 2;
+        [(); 3].map(|()| budget.memory_for(SenderKey::OPERATOR));
 
-    assert!(first.take(half));
-    assert!(!second.take_if_plentiful(1));
-    assert!(second.take(half));
+    assert!(first.take(CLIENT_BYTES_MAX / 2) && second.take(CLIENT_BYTES_MAX / 2));
+    assert!(!third.take_if_plentiful(1));
     assert_eq!([100, 1 << 20].map(|bytes| third.take(bytes)), [true, false]);
 
     drop(first);
     assert!(third.take(1 << 20));
+}
+
+#[test]
+fn read_replica_key_leaves_a_quarter_of_a_budget() {
+    let mut keys = Keys::new();
+    let [stolen, honest] = ["stolen", "edge"]
+        .map(|name| keys.issue_as(name, KeyRole::ReadReplica).unwrap().ring().sender_key());
+    let mut budget = Budget::default();
+    let quarter = CLIENT_BYTES_MAX / 4;
+    let mut thieves: Vec<_> =
+        (0..CLIENT_CONNECTIONS_MAX).map(|_| budget.memory_for(stolen)).collect();
+
+    let taken = [0, 1, 2, 3].map(|index| thieves[index].take(quarter));
+    assert!(thieves[3..].iter_mut().all(|thief| thief.take(GUARANTEED_BYTES)));
+
+    assert_eq!(taken, [true, true, true, false]);
+    assert!(budget.memory_for(honest).take(quarter));
+    thieves.clear();
+    assert!(budget.memory_for(stolen).take(quarter));
 }
 
 /// The clock stands still, so no connection ends by a timer.
