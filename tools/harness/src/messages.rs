@@ -294,11 +294,13 @@ fn status(ts: &Timestamp) -> Status {
             in_flight_bytes: 1 << 20,
             loss_permille: 9,
             is_distant: true,
+            is_slow: true,
         }],
         leader_changes: 3,
         time_ms: None,
         has_wrong_clock: false,
         slow_sync_ms: Some(300),
+        is_slow: true,
         divergence: Some(Divergence { peers: vec![ReplicaId(1)], is_outvoted: true }),
     }
 }

@@ -1,5 +1,6 @@
 //! Tests that a request costs no more messages because it has waited at a busy replica, and that a session
-//! still leaves a replica that is dead or much slower than the others.
+//! still leaves a replica that is dead or much slower than the others. Also tests when a member
+//! reports itself as slow.
 
 use crate::support::session::{bound_session, run};
 use chinwag_harness::blocking::{SharedCluster, Socket, first_update};
@@ -7,11 +8,12 @@ use chinwag_node::{
     client::{Operation, Route, Scope, Session, SessionKind},
     protocol::{ErasedOp, ErasedQuery},
     transport::Clock,
+    wire::Readiness,
 };
 use chinwag_proto::causal::{ReplicaId, Timestamp};
 use chinwag_service::demos::{BankAccount, BankOp};
 use chinwag_simulator::machine::disk::SimStorage;
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 type Bank = SharedCluster<BankAccount>;
 
@@ -121,4 +123,81 @@ fn only_slow_disk_is_left_at_the_first_timeout() {
     let time = time_after([2_000, 0, 0], |_| {});
 
     assert!(time < 250 * MS, "{time:?}");
+}
+
+/// Makes a deposit at rm1 every 100 ms, for this many seconds. Returns the members that were slow at any time.
+fn slow_members_during(cluster: &Bank, seconds: u32) -> Vec<u16> {
+    let mut slow = BTreeSet::new();
+    for _ in 0..10 * seconds {
+        let client = 2_000 + cluster.now().as_millis() as u64;
+        let update = first_update::<BankAccount>(client, Timestamp::zero(3), BankOp::Deposit(1));
+        cluster.send_update(1, update);
+        cluster.pass(100 * MS);
+
+        slow.extend((0..3).filter(|id| cluster.host(*id).status().readiness() == Readiness::Slow));
+    }
+    slow.into_iter().collect()
+}
+
+#[test]
+fn member_is_slow_only_if_the_others_serve_better() {
+    let cases: [(_, _, &[u16]); _] = [
+        ([500, 0, 0], 1, &[0]),
+        ([500, 0, 0], 100, &[0]),
+        ([500, 0, 0], 300, &[]),
+        ([500, 0, 500], 1, &[]),
+        ([500, 150, 150], 1, &[]),
+        ([2_000; 3], 1, &[]),
+    ];
+
+    for (sync_ms, round_trip_ms, expected) in cases {
+        let cluster = Bank::connected(100_000, round_trip_ms);
+        set_sync_times(&cluster, sync_ms);
+
+        assert_eq!(slow_members_during(&cluster, 8), expected, "{sync_ms:?}, {round_trip_ms} ms");
+    }
+}
+
+#[test]
+fn repeated_stalls_make_no_member_slow() {
+    let cluster = Bank::connected(100_000, 1);
+
+    for stall_ms in [3_000, 300, 1_500, 3_000] {
+        set_sync_times(&cluster, [stall_ms, 0, 0]);
+        let during = slow_members_during(&cluster, 2);
+        set_sync_times(&cluster, [0; 3]);
+
+        assert_eq!((during, slow_members_during(&cluster, 3)), (vec![], vec![]), "{stall_ms} ms");
+    }
+}
+
+#[test]
+fn slow_member_is_ready_once_recovered_or_alone() {
+    let remedies: [fn(&Bank); _] =
+        [|cluster| set_sync_times(cluster, [0; 3]), |cluster| cluster.isolate(&[0])];
+
+    for remedy in remedies {
+        let cluster = Bank::connected(100_000, 1);
+        set_sync_times(&cluster, [500, 0, 0]);
+        assert_eq!(slow_members_during(&cluster, 6), [0]);
+
+        remedy(&cluster);
+        slow_members_during(&cluster, 12);
+
+        assert_eq!(cluster.host(0).status().readiness(), Readiness::Ready);
+    }
+}
+
+#[test]
+fn catch_up_waits_for_no_slow_member() {
+    let cluster = Bank::connected(100_000, 1);
+    let (mut session, mut socket) = bound_session(&cluster);
+    set_sync_times(&cluster, [0, 0, 1_000]);
+    slow_members_during(&cluster, 3);
+
+    let began = cluster.now();
+    run(&cluster, &mut session, &mut socket, Operation::CatchUp(None, Scope::Site)).unwrap();
+
+    let time = cluster.now() - began;
+    assert!(time < 30 * MS, "{time:?}");
 }

@@ -310,6 +310,9 @@ impl Probe<'_> {
         if let Some(ms) = status.slow_sync_ms {
             found.push(format!("its disk is slow: syncs take {ms} ms. {SLOW_DISK_REMEDY}"));
         }
+        if status.is_slow {
+            found.push(format!("it is not ready, but {}", Readiness::Slow));
+        }
         if status.needs_snapshot {
             found.push(format!("{}. {REMEDY}", Readiness::Behind));
         }

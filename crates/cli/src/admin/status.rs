@@ -162,6 +162,7 @@ fn summary(status: &Status) -> String {
         (status.catching_up && !status.recovering, " CATCHING UP"),
         (status.full, " DISK FULL"),
         (status.slow_sync_ms.is_some(), " SLOW DISK"),
+        (status.is_slow, " AVOIDED BY CLIENTS"),
         (status.divergence.is_some(), " VALUES DIFFER (see `chinwag doctor`)"),
         (!status.conflicts.is_empty(), " IDENTITY CONFLICT (see `chinwag doctor`)"),
     ];

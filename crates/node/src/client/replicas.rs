@@ -710,9 +710,10 @@ impl Replicas {
         let first_asked_at = replica.first_asked_at.take();
         let first = if replica.response_time.is_none() { first_asked_at } else { None };
         replica.overdue.take_if(|prev| status.value_ts.covers(prev));
-        // Avoid a replica that accepts no updates now, or that lags, even if it responds quickly.
+        // Avoid a replica that accepts no updates now, or that lags, even if it responds quickly. Whether a
+        // slow one is worth leaving depends on the session's own distance to the others.
         if let (Some(sent), Some(arrived)) = (replica.probed_at.take().or(first), arrived)
-            && status.readiness() == Readiness::Ready
+            && matches!(status.readiness(), Readiness::Ready | Readiness::Slow)
             && !is_joining
             && replica.overdue.is_none()
         {

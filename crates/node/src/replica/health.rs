@@ -1,17 +1,21 @@
 //! Reports the condition of a replica to operators and clients: its status, its description and its
 //! readiness. `statistics.rs` collects the counters that the status includes.
 
-use super::{Host, role::Role};
+use super::{Host, STALL_MAX, role::Role};
 use crate::{
     storage::REMEDY,
     wire::{DATA_PROBLEM_BYTES_MAX, Description, LAGS_MAX, Readiness, Status},
 };
-use chinwag_proto::causal::ReplicaId;
+use chinwag_proto::causal::{ReplicaId, Timestamp};
 use std::time::Duration;
 
 /// How long a replica that is catching up waits for a silent peer that it knows to be ahead. A backlog can
 /// congest the link so much that contact is lost again and again, and readiness must not flap with it.
 pub(super) const CATCH_UP_PATIENCE: Duration = Duration::from_secs(15);
+
+/// How long a member stays [`Readiness::Slow`] after the reason has gone, so that a few fast syncs, or a stall
+/// of a peer, do not bring its clients back.
+const SLOW_HELD_FOR: Duration = Duration::from_secs(4);
 
 /// How a replica that has just started compares with the peers that it reaches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +25,15 @@ pub(super) enum Progress {
     /// It serves what it has, but has yet to meet peers that may be ahead.
     Unknown,
     CaughtUp,
+}
+
+/// The state with which a member decides whether it is [`Readiness::Slow`].
+#[derive(Debug, Default)]
+pub(super) struct Slowness {
+    /// The records that the member had after the first of the current series of slow syncs.
+    first_ts: Option<Timestamp>,
+    /// Until this time, the member asks clients to avoid it.
+    until: Duration,
 }
 
 impl Host {
@@ -44,6 +57,7 @@ impl Host {
             ack_replicas: self.cx.machine.settings().ack_replicas(),
             full: self.cx.journal.is_disk_full(),
             slow_sync_ms: self.cx.journal.sync_times().slow_sync_ms(self.cx.now),
+            is_slow: self.is_slow(),
             was_full: self.cx.journal.was_disk_full(),
             recovering: !self.lifecycle.is_serving() || self.role.is_joining(),
             free_space: self.cx.journal.free_space(),
@@ -104,7 +118,31 @@ impl Host {
             (self.needs_snapshot(), Readiness::Behind),
             (self.cannot_acknowledge(), Readiness::ReadOnly),
             (self.is_catching_up(), Readiness::CatchingUp),
+            (self.is_slow(), Readiness::Slow),
         ])
+    }
+
+    /// Notes if the disk of this member stays much slower than those of its peers. Each commit calls this.
+    pub(super) fn note_slow_disk(&mut self) {
+        let now = self.cx.now;
+        let sync_times = self.cx.journal.sync_times();
+        let slow_for = sync_times.slow_for(now);
+        if slow_for.is_zero() {
+            self.slowness.first_ts = None;
+            return;
+        }
+
+        let replica_ts = self.cx.machine.durable().replica_ts();
+        let first_ts = self.slowness.first_ts.get_or_insert_with(|| replica_ts.clone());
+        let sync_time = sync_times.recurring();
+        if slow_for >= STALL_MAX && self.peers.are_much_faster(now, sync_time, first_ts) {
+            // `now` is the time before this commit's sync.
+            self.slowness.until = now + sync_time + SLOW_HELD_FOR;
+        }
+    }
+
+    pub(super) fn is_slow(&self) -> bool {
+        self.cx.now < self.slowness.until
     }
 
     /// Notes if the replica has just caught up. Each commit calls this.

@@ -79,7 +79,7 @@ pub use durability::{
         SPACE_RETRY_INTERVAL,
     },
     retention::BACKLOG_BYTES_MAX,
-    sync_times::SLOW_SYNC,
+    sync_times::{SLOW_SYNC, STALL_MAX},
 };
 pub use error::{Exit, HostError};
 pub use membership::{commands::COMMAND_KEPT_FOR, handover::HANDOVER_TIMEOUT};
@@ -146,6 +146,7 @@ pub struct Host {
     /// Whether the replica has caught up with its peers since its start. A later backlog does not change
     /// this, because the return of one member would otherwise make all others unready.
     has_caught_up: bool,
+    slowness: health::Slowness,
     /// The progress of a graceful shutdown, once one has been requested.
     handover: Option<Handover>,
     /// Set once the host has ended as planned.
@@ -296,6 +297,7 @@ impl Host {
             timers: Timers::new(config.node.id, config.gossip_interval),
             expiry: Expiry::default(),
             linger: None,
+            slowness: health::Slowness::default(),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.durable(), config.codec),
             audits: Audits::new(&config, now, &machine.durable().history.outvoted_by),

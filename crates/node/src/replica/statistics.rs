@@ -100,6 +100,7 @@ impl Statistics {
             time_ms: None,
             has_wrong_clock: false,
             slow_sync_ms: None,
+            is_slow: false,
             divergence: None,
         }
     }

@@ -88,6 +88,8 @@ pub struct Status {
     pub has_wrong_clock: bool,
     /// How long recent syncs have taken, in milliseconds, if the replica's disk is slow.
     pub slow_sync_ms: Option<u32>,
+    /// Whether the member asks clients to avoid it: see [`Readiness::Slow`].
+    pub is_slow: bool,
     // The optional fields must be the last ones: see `Status::serialize_all_fields`.
     /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
     /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
@@ -175,6 +177,8 @@ pub struct PeerLink {
     pub loss_permille: u16,
     /// Whether the peer is at another site.
     pub is_distant: bool,
+    /// Whether the peer answers much later than this replica at present, because of its disk or its load.
+    pub is_slow: bool,
 }
 
 impl PeerLink {
@@ -182,7 +186,14 @@ impl PeerLink {
     pub(crate) fn from_link(peer: ReplicaId, link: Link, in_flight_bytes: u64) -> Option<Self> {
         let Link { round_trip, loss_permille, is_distant, .. } = link;
         let round_trip_us = u32::try_from(round_trip.as_micros()).unwrap_or(u32::MAX);
-        let measured = Self { peer, round_trip_us, in_flight_bytes, loss_permille, is_distant };
+        let measured = Self {
+            peer,
+            round_trip_us,
+            in_flight_bytes,
+            loss_permille,
+            is_distant,
+            is_slow: false,
+        };
         (!round_trip.is_zero()).then_some(measured)
     }
 
@@ -208,6 +219,7 @@ impl Status {
             (self.needs_snapshot, Readiness::Behind),
             (self.cannot_acknowledge, Readiness::ReadOnly),
             (self.catching_up, Readiness::CatchingUp),
+            (self.is_slow, Readiness::Slow),
         ])
     }
 
@@ -273,24 +285,28 @@ pub enum Readiness {
     /// The replica is fetching the updates that it has missed while it was down. It still serves clients that
     /// ask it, but their requests can wait.
     CatchingUp,
+    /// The member's disk stays much slower than those of most others, which are near enough to serve its
+    /// clients faster. It still serves clients that ask it.
+    Slow,
     /// The replica accepts updates, unless it is a read replica, and answers queries.
     Ready,
 }
 
 impl Readiness {
     /// All states.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Recovering,
         Self::Diverged,
         Self::Full,
         Self::Behind,
         Self::ReadOnly,
         Self::CatchingUp,
+        Self::Slow,
         Self::Ready,
     ];
 
     /// Returns the first state whose condition holds, or else [`Readiness::Ready`].
-    pub(crate) fn from_conditions(conditions: [(bool, Self); 6]) -> Self {
+    pub(crate) fn from_conditions(conditions: [(bool, Self); 7]) -> Self {
         conditions.into_iter().find(|(holds, _)| *holds).map_or(Self::Ready, |(_, state)| state)
     }
 
@@ -303,6 +319,7 @@ impl Readiness {
             Self::Behind => "behind",
             Self::ReadOnly => "read only",
             Self::CatchingUp => "catching up",
+            Self::Slow => "slow",
             Self::Ready => "ready",
         }
     }
@@ -325,6 +342,10 @@ impl fmt::Display for Readiness {
             }
             Self::CatchingUp => {
                 "it is catching up with its peers after its start. Wait before you stop another replica"
+            }
+            Self::Slow => {
+                "slow: its disk is much slower than those of its peers, so clients and load balancers \
+                 avoid it"
             }
             Self::Ready => "ready",
         })

@@ -266,7 +266,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                             round_trip_us: log as u32,
                             in_flight_bytes: pending,
                             loss_permille: 7,
-                            is_distant: true
+                            is_distant: true,
+                            is_slow: false
                         };
                         (waiting % 3) as usize
                     ],
@@ -274,6 +275,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
                     time_ms: None,
                     has_wrong_clock: false,
                     slow_sync_ms: None,
+                    is_slow: false,
                     divergence: (log % 2 == 1)
                         .then(|| Divergence { peers: vec![ReplicaId(2)], is_outvoted: true }),
                     lost: vec![lost_peer(log as u32); (executed_operations % 8) as usize],

@@ -8,6 +8,7 @@ use crate::{
     http::{
         credentials::{Credentials, Settings},
         listener::{HttpService, Listener, Listening},
+        local_replica::LocalReplica,
         middleware, pages, readiness,
         routes::routes,
         sessions::Sessions,
@@ -100,6 +101,7 @@ impl Api {
             config,
             Arc::clone(&credentials),
             in_process,
+            settings.pages.as_ref().map(LocalReplica::new).unwrap_or_default(),
             metrics.clone(),
         ));
 

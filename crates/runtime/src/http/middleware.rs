@@ -5,6 +5,7 @@ use crate::http::{
     access::Rights,
     connections::Connection,
     listener::HttpService,
+    local_replica::SLOW,
     problem::{ErrorCode, Problem, is_debug_enabled},
     quota::Permit,
     readiness, session_tokens,
@@ -13,7 +14,7 @@ use crate::http::{
     versions::{self, SERVICE_VERSION},
 };
 use axum::{
-    Router,
+    Extension, Router,
     body::{Body, HttpBody, to_bytes},
     extract::{ConnectInfo, Request, State},
     http::{
@@ -76,13 +77,17 @@ pub struct HeadMemory {
 #[derive(Clone)]
 struct Charged;
 
+/// The response extension which says that the replica's disk hangs.
+#[derive(Clone)]
+struct Hanging;
+
 /// Wraps the routes in all layers. A request passes them from top to bottom.
 pub fn wrap(routes: Router, api: &Arc<Sessions>) -> HttpService {
     let bytes_max = api.body_bytes_max();
     let service = ServiceBuilder::new()
         .layer(from_fn_with_state(Arc::clone(api), finish_response))
         .option_layer(cors(api.credentials().origins()))
-        .layer(from_fn_with_state(Arc::clone(api), admit))
+        .layer(from_fn_with_state(Arc::clone(api), admit_unless_hanging))
         .map_response(move |response| explain_body_limit(response, bytes_max))
         .layer(RequestBodyLimitLayer::new(bytes_max))
         .layer(RequestBodyDeadlineLayer::new(BODY_TIMEOUT))
@@ -106,9 +111,16 @@ async fn finish_response(State(api): Api, request: Request, next: Next) -> Respo
     if response.status() == StatusCode::GONE {
         session_tokens::delete_cookies(response.headers_mut(), &cookies, api.cluster());
     }
+    let is_hanging = response.extensions().get::<Hanging>().is_some();
     let headers = response.headers_mut();
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    headers.entry(SERVICE_VERSION).or_insert_with(|| versions::header(api.service()));
+    // Clients take the version for a sign of life, which a proxy's error page lacks too.
+    if !is_hanging {
+        headers.entry(SERVICE_VERSION).or_insert_with(|| versions::header(api.service()));
+    }
+    if api.local_replica().is_slow() {
+        headers.insert(SLOW, HeaderValue::from_static("true"));
+    }
     if is_secure {
         session_tokens::secure_cookies(headers);
     }
@@ -131,13 +143,34 @@ fn cors(origins: &[Origin]) -> Option<CorsLayer> {
         .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE])
         // Allow all headers, so that the route can refuse a wrong one with an error that the page can read.
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([session_tokens::SESSION, SERVICE_VERSION, context, ETAG, RETRY_AFTER])
+        .expose_headers([
+            session_tokens::SESSION,
+            SERVICE_VERSION,
+            context,
+            ETAG,
+            RETRY_AFTER,
+            SLOW,
+        ])
         .max_age(PREFLIGHT_MAX_AGE);
     Some(layer)
 }
 
+/// Fails a request if the disk of the local replica hangs, so that it does not wait for its timeout.
+async fn admit_unless_hanging(State(api): Api, request: Request, next: Next) -> Response {
+    let path = request.uri().path();
+    if path == readiness::PATH {
+        return admit(&api, request, next).await;
+    }
+
+    let is_update = !request.method().is_safe() && path != "/v1/query";
+    match api.local_replica().run_unless_hanging(is_update, admit(&api, request, next)).await {
+        Ok(response) => response,
+        Err(problem) => (Extension(Hanging), problem).into_response(),
+    }
+}
+
 /// Authenticates a request. If that succeeds, it applies the quotas of the access token and logs the result.
-async fn admit(State(api): Api, mut request: Request, next: Next) -> Response {
+async fn admit(api: &Sessions, mut request: Request, next: Next) -> Response {
     let from = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
     let credentials = api.credentials();
     let rights = Rights::authenticate(
@@ -155,7 +188,7 @@ async fn admit(State(api): Api, mut request: Request, next: Next) -> Response {
     let log_labels = is_debug_enabled().then(|| labels(&request));
     // The span links the HTTP request to the identifiers of the requests that it sends to the cluster.
     let span = debug_span!("http", request = next_request_number());
-    let response = run_within_quotas(&api, &rights, request, next).instrument(span.clone());
+    let response = run_within_quotas(api, &rights, request, next).instrument(span.clone());
     let response = response.await.into_response();
 
     if let Some((method, route)) = log_labels {

@@ -9,7 +9,8 @@
 //!
 //! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`.
 //! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `quota.rs`.
-//! - Handlers: `routes.rs`, `store.rs`, `watch.rs`, `readiness.rs`.
+//! - Handlers: `routes.rs`, `store.rs`, `watch.rs`.
+//! - Health: `readiness.rs`, `local_replica.rs`.
 //! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`, `unreachable.rs`.
 //! - Request headers: `idempotency.rs`, `preconditions.rs`, `versions.rs`, `strict.rs`.
 //! - Responses: `bodies.rs`, `problem.rs` (errors), `description.rs` (OpenAPI).
@@ -27,6 +28,7 @@ mod data_page;
 mod description;
 mod idempotency;
 mod listener;
+mod local_replica;
 mod middleware;
 pub mod pages;
 mod preconditions;

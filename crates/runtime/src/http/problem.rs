@@ -65,12 +65,15 @@ impl Problem {
         let reason = "the session has seen updates that this server cannot get, because their replica is \
                       down or cut off. Try another server, wait, or begin a new session without the token";
         if may_take_effect {
-            return Self {
-                may_take_effect,
-                ..Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", reason)
-            };
+            return Self::outcome_unknown(reason);
         }
         Self::new(StatusCode::SERVICE_UNAVAILABLE, DEPENDENCY_UNREACHABLE, reason)
+    }
+
+    /// Returns the error for an update that may take effect, now or later.
+    pub fn outcome_unknown(reason: &str) -> Self {
+        let problem = Self::new(StatusCode::GATEWAY_TIMEOUT, "outcome_unknown", reason);
+        Self { may_take_effect: true, ..problem }
     }
 
     /// Returns whether the session token of the request needs updates that this server cannot get.

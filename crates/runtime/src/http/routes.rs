@@ -90,7 +90,11 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
         .route("/v1/replicas", get(replicas))
         .route(
             "/v1/openapi.json",
-            get(|_: Rights| async move { document("application/json", (**openapi).clone()) }),
+            get(|State(api): Api, _: Rights| async move {
+                // Clients use this path as their ping.
+                api.local_replica().wait_while_stalled().await;
+                document("application/json", (**openapi).clone())
+            }),
         )
         .route_layer(from_fn(strict::refuse_unknown_input));
     let page = data_page::files().route_layer(from_fn(strict::refuse_unknown_input));

@@ -14,6 +14,7 @@ use crate::{
         access::Rights,
         connections::lock,
         credentials::Credentials,
+        local_replica::LocalReplica,
         middleware::BODY_BYTES_FREE,
         problem::Problem,
         quota::{Permit, Quota},
@@ -80,6 +81,7 @@ pub struct Sessions {
     credentials: Arc<Credentials>,
     /// The replica of `config`, if it runs in this process.
     in_process: Option<InProcess>,
+    local_replica: LocalReplica,
     request_memory: Quota,
     response_memory: Quota,
     /// Separate from `request_memory`, because watches can hold it for days, and would starve large writes.
@@ -153,6 +155,7 @@ impl Sessions {
         mut config: Config,
         credentials: Arc<Credentials>,
         in_process: Option<InProcess>,
+        local_replica: LocalReplica,
         metrics: ApiMetrics,
     ) -> Self {
         let mut member = None;
@@ -187,6 +190,7 @@ impl Sessions {
             config,
             credentials,
             in_process,
+            local_replica,
             request_memory: Quota::new(REQUEST_MEMORY_VALUES * value_bytes),
             response_memory: Quota::new(RESPONSE_MEMORY_VALUES * value_bytes),
             parsed_memory: Quota::new(PARSED_MEMORY_BYTES),
@@ -201,6 +205,11 @@ impl Sessions {
     /// The current access tokens, certificate and key ring.
     pub fn credentials(&self) -> &Credentials {
         &self.credentials
+    }
+
+    /// The condition of the replica in this process.
+    pub fn local_replica(&self) -> &LocalReplica {
+        &self.local_replica
     }
 
     /// The memory for the bodies of requests, in bytes.

@@ -170,6 +170,7 @@ pub async fn watch(
     let prefixes =
         ErasedService::keys_of_query(&query).iter().map(|keys| keys.prefix().into()).collect();
     let revoked = api.credentials().revoked(rights.clone(), prefixes);
+    let replica = api.local_replica().clone();
     let watcher = Watcher {
         _open: api.metrics().open_watch(),
         _head_memory: head_memory.map(|Extension(memory)| memory),
@@ -197,6 +198,8 @@ pub async fn watch(
             }
         })
     });
+    // A watch must not stay silently stale. Its client can resume at another server.
+    let events = events.take_until(async move { replica.wait_for_hang().await });
     let body = Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>));
     Ok((HEADERS, body).into_response())
 }

@@ -1,10 +1,14 @@
 //! Shows other threads that a replica is waiting for its disk. The replica's own thread can then neither log
 //! nor answer, so that a disk that hangs would look like a broken network.
 //!
-//! `timed_storage.rs` marks the waits. The log, the metrics, the health pages and the transport report them.
+//! `timed_storage.rs` marks the waits. The log, the metrics, the health pages, the HTTP API and the transport
+//! report them.
 
 use crate::telemetry::WARN_INTERVAL;
-use chinwag_node::{replica::SLOW_SYNC, wire::SLOW_DISK_REMEDY};
+use chinwag_node::{
+    replica::{SLOW_SYNC, STALL_MAX},
+    wire::SLOW_DISK_REMEDY,
+};
 use std::{
     io,
     panic::{self, AssertUnwindSafe},
@@ -16,6 +20,9 @@ use tracing::warn;
 
 /// A wait of this length gets a warning while it still lasts.
 const WARN_AFTER: Duration = Duration::from_secs(1);
+
+/// A wait is *overdue* after twice the time of the last sync, and at the latest after this time.
+const OVERDUE_AFTER_MAX: Duration = Duration::from_secs(6);
 
 /// The wait of a replica for its disk. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -42,6 +49,18 @@ impl DiskWatch {
         self.lock().map_or(Duration::ZERO, |wait| wait.since.elapsed())
     }
 
+    /// Returns for how long the current wait has been overdue, or zero. A disk that is steadily slow is never
+    /// overdue, because clients that left it would only repeat their requests.
+    pub fn overdue_for(&self) -> Duration {
+        let Some(wait) = *self.lock() else { return Duration::ZERO };
+        wait.since.elapsed().saturating_sub((wait.expected * 2).min(OVERDUE_AFTER_MAX))
+    }
+
+    /// Returns whether the current wait is more than a stall, so that the replica counts as stopped.
+    pub fn hangs(&self) -> bool {
+        self.overdue_for() >= STALL_MAX
+    }
+
     /// Returns whether the replica is in a wait that is long, or is expected to be.
     pub fn is_slow(&self) -> bool {
         self.lock().is_some_and(|wait| wait.expected.max(wait.since.elapsed()) >= SLOW_SYNC)
@@ -63,6 +82,12 @@ impl DiskWatch {
             }
         };
         thread::Builder::new().name("chinwag-disk".into()).spawn(watch).map(drop)
+    }
+
+    /// Pretends that a wait has lasted for this time.
+    #[cfg(test)]
+    pub fn set_wait(&self, waited: Duration, expected: Duration) {
+        *self.lock() = Some(Wait { since: Instant::now() - waited, expected });
     }
 
     fn lock(&self) -> MutexGuard<'_, Option<Wait>> {

@@ -165,7 +165,11 @@ impl<C: Clock> Telemetry<C> {
             Readiness::ReadOnly if self.stop.load(Relaxed) => {
                 info!("{me}: hands its updates over before it stops")
             }
-            Readiness::Diverged | Readiness::Full | Readiness::Behind | Readiness::ReadOnly => {
+            Readiness::Diverged
+            | Readiness::Full
+            | Readiness::Behind
+            | Readiness::ReadOnly
+            | Readiness::Slow => {
                 warn!("{me}: {readiness}")
             }
             Readiness::Recovering | Readiness::CatchingUp | Readiness::Ready => {

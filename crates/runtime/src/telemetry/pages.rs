@@ -3,7 +3,7 @@
 
 use crate::{
     net::SystemClock,
-    telemetry::{HEALTHY_WITHIN, Health, METRICS_MEDIA_TYPE, Metrics},
+    telemetry::{Health, METRICS_MEDIA_TYPE, Metrics},
 };
 use chinwag_node::{transport::Clock, wire::Readiness};
 use std::sync::Arc;
@@ -40,7 +40,7 @@ impl Pages {
     pub fn get(&self, path: &str) -> Response {
         match path {
             "/metrics" => Response::ok(METRICS_MEDIA_TYPE, self.metrics.text()),
-            "/healthz" | "/readyz" if self.metrics.disk.watch.waited() >= HEALTHY_WITHIN => {
+            "/healthz" | "/readyz" if self.metrics.disk.watch.hangs() => {
                 Response::text(503, "the disk of the replica hangs")
             }
             "/healthz" if self.health.is_alive(self.clock.now()) => Response::text(200, "alive"),

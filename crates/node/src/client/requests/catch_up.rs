@@ -232,16 +232,17 @@ impl CatchUp {
         }
     }
 
-    /// Returns whether a replica is outside the scope because it is at another site. A replica without a
-    /// measured link counts as near, unless it is silent and reported as unreachable.
-    fn is_distant(&self, replicas: &Replicas, replica: Contact) -> bool {
+    /// Returns whether a replica is outside the scope, because it is at another site, or so slow that its
+    /// status would come too late. A replica without a measured link counts as near, unless it is silent and
+    /// reported as unreachable.
+    fn is_out_of_scope(&self, replicas: &Replicas, replica: Contact) -> bool {
         let Some(local) = self.local.and_then(|local| replicas.status(local)) else { return false };
         let id = replicas.directory().id_of(replica);
-        let is_distant = match local.links.iter().find(|link| Some(link.peer) == id) {
-            Some(link) => link.is_distant,
+        let is_skipped = match local.links.iter().find(|link| Some(link.peer) == id) {
+            Some(link) => link.is_distant || link.is_slow,
             None => reports_lost(local, id) && replicas.status(replica).is_none(),
         };
-        is_distant && self.scope != Scope::Cluster
+        is_skipped && self.scope != Scope::Cluster
     }
 
     fn all_answered(&self, replicas: &Replicas) -> bool {
@@ -254,7 +255,7 @@ impl CatchUp {
     /// contact with it.
     fn is_awaited(&self, replicas: &Replicas, replica: Contact) -> bool {
         let directory = replicas.directory();
-        let is_needed = directory.is_member(replica) && !self.is_distant(replicas, replica)
+        let is_needed = directory.is_member(replica) && !self.is_out_of_scope(replicas, replica)
             || replicas.pinned_replica() == Some(replica);
         // An isolated member reports all its healthy peers as unreachable. So we believe a member without a
         // quorum only if the replica has also timed out or refused a request of ours, or if we have no better
@@ -284,7 +285,7 @@ impl CatchUp {
         for (replica, status) in replicas.statuses() {
             match self.scope {
                 _ if self.is_cut_off(replicas, replica, status)
-                    || self.is_distant(replicas, replica) => {}
+                    || self.is_out_of_scope(replicas, replica) => {}
                 Scope::Cluster => updates.merge(&status.replica_ts),
                 // Leave out updates that are logged but not applied, because they wait for another site or
                 // for a crashed member.
@@ -335,7 +336,9 @@ impl CatchUp {
         };
         match self.scope {
             Scope::Cluster => false,
-            Scope::Site => replicas.status(member).is_none() || self.is_distant(replicas, peer),
+            Scope::Site => {
+                replicas.status(member).is_none() || self.is_out_of_scope(replicas, peer)
+            }
             Scope::Nearest => true,
         }
     }

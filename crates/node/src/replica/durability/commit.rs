@@ -70,6 +70,7 @@ impl Host {
 
         self.peers.report_lost(now, &mut self.cx.observer);
         self.note_catch_up();
+        self.note_slow_disk();
         let readiness = self.readiness();
         self.cx.observer.committed(self.cx.machine.state(), readiness);
         Ok(Output { messages: released, wake_at: self.next_deadline(), exit: None })

@@ -12,6 +12,10 @@ pub const SLOW_SYNC: Duration = Duration::from_millis(200);
 /// If the latest sync has taken this long, the disk counts as slow without a second sample.
 const VERY_SLOW_SYNC: Duration = Duration::from_secs(1);
 
+/// Slow syncs that add up to less than this are only a *stall*, such as a compaction can cause. A stall does
+/// not make a member unready.
+pub const STALL_MAX: Duration = Duration::from_secs(4);
+
 /// The number of syncs by which the disk is judged.
 const SAMPLES: usize = 8;
 
@@ -25,6 +29,8 @@ pub(crate) struct SyncTimes {
     samples: [Duration; SAMPLES],
     /// The second longest sample, because even a healthy disk has a single slow sync now and then.
     recurring: Duration,
+    /// The sum of the current series of slow syncs.
+    slow_for: Duration,
     last_slow_at: Duration,
     warn_from: Duration,
 }
@@ -37,11 +43,17 @@ impl SyncTimes {
         let mut sorted = self.samples;
         sorted.sort_unstable();
         self.recurring = sorted[SAMPLES - 2];
+
+        let now = began_at + took;
+        if self.has_series_ended(began_at) {
+            self.slow_for = Duration::ZERO;
+        }
         if took < SLOW_SYNC {
             return;
         }
 
-        let now = began_at + took;
+        // A single sync says little about the next ones, however long it has taken.
+        self.slow_for += took.min(STALL_MAX / 2);
         self.last_slow_at = now;
         if let Some(ms) = self.slow_sync_ms(now)
             && now >= self.warn_from
@@ -49,6 +61,28 @@ impl SyncTimes {
             self.warn_from = now + REPORTED_FOR;
             warn!("the disk is slow: syncs take {ms} ms. {SLOW_DISK_REMEDY}");
         }
+    }
+
+    /// Returns whether the series of slow syncs is over, after a sync that began at this time.
+    fn has_series_ended(&self, began_at: Duration) -> bool {
+        if began_at >= self.last_slow_at + REPORTED_FOR {
+            return true;
+        }
+
+        // A disk that has stayed slow must prove more than one that has only stalled. Otherwise the readiness
+        // of its member would flap.
+        let fast_syncs_needed = if self.slow_for >= STALL_MAX { SAMPLES - 1 } else { 2 };
+        self.samples[..fast_syncs_needed].iter().all(|took| *took < SLOW_SYNC)
+    }
+
+    /// Returns the sum of the current series of slow syncs, or zero if there is none.
+    pub fn slow_for(&self, now: Duration) -> Duration {
+        if now < self.last_slow_at + REPORTED_FOR { self.slow_for } else { Duration::ZERO }
+    }
+
+    /// Returns the time that more than one of the last syncs has taken.
+    pub fn recurring(&self) -> Duration {
+        self.recurring
     }
 
     /// Returns the time to allow for the next sync.

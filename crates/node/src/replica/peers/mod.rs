@@ -79,6 +79,9 @@ const HURRY_INTERVAL: Duration = Duration::from_millis(10);
 /// acceptor's link keeps room for gossip. The leader retries the proposal if it needs this peer's vote.
 const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
 
+/// A disk is *much slower* than another one if its syncs take more than this many times as long.
+const MUCH_SLOWER: u32 = 4;
+
 /// The peers of a replica.
 #[derive(Debug)]
 pub(super) struct Peers {
@@ -746,6 +749,34 @@ impl Peers {
         times.into_iter().take(votes_needed).fold(self.own_sync_time, Duration::max)
     }
 
+    /// Returns whether clients would be better off at the other members, if this one needs `sync_time` for
+    /// each sync. All members store the same updates, so no load from clients can cause this.
+    ///
+    /// A peer counts only once it has `stored` these records, because it may not have used its disk before.
+    pub fn are_much_faster(&self, now: Duration, sync_time: Duration, stored: &Timestamp) -> bool {
+        let mut faster = 0;
+        for peer in self.active().filter(|peer| !peer.liveness.is_lost(now)) {
+            // We cannot choose the member to which a client moves, and its write takes two round trips.
+            if peer.link.round_trip * 2 >= sync_time {
+                return false;
+            }
+
+            if peer.replication.has_confirmed(stored) && peer.sync_time * MUCH_SLOWER < sync_time {
+                faster += 1;
+            }
+        }
+        2 * faster > self.active().count()
+    }
+
+    /// Returns whether a peer is too slow for the HTTP requests at this member to wait for its status. If
+    /// this member is about as slow, the wait costs them little.
+    fn is_much_slower(&self, peer: &Peer) -> bool {
+        // The reported time can be old, because an idle member does not sync.
+        let sync_time = if peer.link.has_slow_disk { peer.sync_time } else { Duration::ZERO };
+        let delay = sync_time.max(peer.link.delay);
+        delay >= SLOW_SYNC && delay > self.own_sync_time * MUCH_SLOWER
+    }
+
     /// Corrects the reason for a lost contact, if load explains what looks like a network fault.
     fn blame_load(&self, lost: LostPeer) -> LostPeer {
         let peer = &self.all[lost.peer.index()];
@@ -835,7 +866,8 @@ impl Peers {
     /// Returns the measurements for the peers that were ever connected.
     pub fn links(&self) -> impl Iterator<Item = PeerLink> {
         self.active().filter_map(|peer| {
-            PeerLink::from_link(peer.id, peer.link, peer.replication.in_flight_bytes())
+            let link = PeerLink::from_link(peer.id, peer.link, peer.replication.in_flight_bytes())?;
+            Some(PeerLink { is_slow: self.is_much_slower(peer), ..link })
         })
     }
 

@@ -29,7 +29,14 @@ fn pool() -> Arc<Sessions> {
     let config = Config::read(file.path()).unwrap();
     let credentials = Arc::new(Credentials::read(&open_to_all(), None).unwrap());
     let service = ServiceVTable::for_service::<Store>();
-    Arc::new(Sessions::new(service, config, credentials, None, ApiMetrics::default()))
+    Arc::new(Sessions::new(
+        service,
+        config,
+        credentials,
+        None,
+        Default::default(),
+        ApiMetrics::default(),
+    ))
 }
 
 async fn borrow(pool: &Arc<Sessions>) -> (Session, ClientId) {

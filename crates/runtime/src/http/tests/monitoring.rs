@@ -2,13 +2,13 @@
 
 use super::common::{Cluster, begin, open_to_all, read_until, send, wait_until};
 use crate::{
-    http::{Api, Settings},
+    http::{Api, Settings, local_replica::LocalReplica},
     net::SystemClock,
-    telemetry::{Metrics, pages::Pages},
+    telemetry::{DiskWatch, Metrics, pages::Pages},
 };
-use chinwag_node::protocol::ServiceVTable;
+use chinwag_node::{protocol::ServiceVTable, replica::STALL_MAX};
 use chinwag_service::store::Store;
-use std::{net::Ipv4Addr, sync::Arc};
+use std::{future::pending, io::BufRead, net::Ipv4Addr, sync::Arc, time::Duration};
 
 fn readiness(cluster: &Cluster, at: usize) -> u16 {
     send(&format!("GET {}", cluster.urls[at].replace("/v1", "/readyz")), &[], b"").status
@@ -40,17 +40,52 @@ fn ping_needs_no_replica() {
     assert_eq!(ping.status, 200);
 }
 
+fn pages() -> Pages {
+    Pages { metrics: Metrics::default(), health: Arc::default(), clock: SystemClock::default() }
+}
+
+/// Starts a replica whose API sees a recovering replica with this disk.
+fn cluster_with_disk() -> (Cluster, DiskWatch) {
+    let pages = pages();
+    let disk = pages.metrics.disk.watch.clone();
+    (Cluster::start::<Store>(1, &Settings { pages: Some(pages), ..open_to_all() }), disk)
+}
+
 #[test]
 fn api_of_a_recovering_replica_is_not_ready() {
-    let pages = Pages {
-        metrics: Metrics::default(),
-        health: Arc::default(),
-        clock: SystemClock::default(),
-    };
-
-    let cluster = Cluster::start::<Store>(1, &Settings { pages: Some(pages), ..open_to_all() });
+    let (cluster, _) = cluster_with_disk();
 
     assert_eq!(readiness(&cluster, 0), 503);
+}
+
+#[test]
+fn hanging_disk_ends_watches_and_refuses_requests() {
+    let (cluster, disk) = cluster_with_disk();
+    disk.set_wait(STALL_MAX, STALL_MAX);
+    assert_eq!(cluster.ask(0, "PUT kv/a", &[], "1").status, 200, "this disk is only slow");
+    let mut watch = begin(&cluster.urls[0], "GET watch?key=a", "", "");
+    read_until(&mut watch, "started");
+
+    disk.set_wait(STALL_MAX, Duration::ZERO);
+    let refusal = cluster.ask(0, "PUT kv/a", &[], "2");
+
+    assert_eq!((refusal.status, &refusal.body["may_take_effect"]), (503, &false.into()));
+    assert_eq!(refusal.header("Chinwag-Service-Version"), "");
+    // The last chunk of the response is empty.
+    assert!(watch.lines().any(|line| line.unwrap() == "0"));
+}
+
+#[tokio::test]
+async fn update_that_meets_a_hanging_disk_has_an_unknown_outcome() {
+    let pages = pages();
+    let hang = async {
+        pages.metrics.disk.watch.set_wait(STALL_MAX, Duration::ZERO);
+        pending::<()>().await
+    };
+
+    let result = LocalReplica::new(&pages).run_unless_hanging(/* is_update */ true, hang).await;
+
+    assert!(result.unwrap_err().may_take_effect);
 }
 
 #[test]
