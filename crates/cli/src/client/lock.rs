@@ -74,7 +74,7 @@ pub struct LockArgs {
     /// How long the lock outlasts a holder that has crashed, such as 10s or 2m.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = humantime::parse_duration)]
     ttl: Duration,
-    /// Give up if the lock is not free within this time. With 0s, try once [default: wait forever].
+    /// How long to wait in the queue. With 0s, take the lock only if it is free [default: forever].
     #[arg(long, value_name = "DURATION", value_parser = humantime::parse_duration)]
     wait: Option<Duration>,
     /// Let the command read from the terminal. Signals then reach only the command, and not its children.

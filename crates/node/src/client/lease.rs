@@ -33,10 +33,6 @@ const FULL_QUEUE_BACKOFF: Duration = Duration::from_secs(1);
 /// waiter delays those behind it.
 const WAITING_TTL_MS_MAX: u64 = 10_000;
 
-/// The minimum timeout of an attempt, even if the caller wants to wait less. It leaves time for a leader
-/// election.
-const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_secs(4);
-
 /// How many confirmations in a row may arrive after the place that they confirm has expired, before the
 /// client gives up.
 const LATE_REPLIES_MAX: u32 = 3;
@@ -53,7 +49,7 @@ pub enum LeaseFailure {
     TooShort(String),
     /// A replica with a later version of the store has not reported the fencing token.
     OtherVersion(String),
-    /// The wait is over, and the last attempt was neither confirmed in time nor declined.
+    /// The wait is over, and the replicas have not shown in time who holds the lock.
     NoQuorum(String),
     /// No quorum has confirmed the release, for this reason.
     Unconfirmed(String, Box<ClientError>),
@@ -68,8 +64,10 @@ pub struct Acquisition {
     /// When the last attempt was sent.
     sent: Instant,
     stage: Stage,
-    /// Whether an attempt before the last one may have joined the queue.
+    /// Whether an attempt that has ended may have joined the queue.
     may_have_joined: bool,
+    /// Whether another client was first when this one last saw the queue.
+    is_taken: bool,
     /// How many confirmations in a row have arrived after their place had expired.
     late_replies: u32,
     /// Whether the client has made its one extra renewal, because it reached the first place with less than
@@ -112,7 +110,10 @@ pub struct LeaseRequest {
 
 impl Acquisition {
     /// Begins to acquire the lock `key`. `holder` must be unique among all leases. `ttl` is how long the
-    /// lease lasts without a renewal. `wait` limits the wait for the lock, and `None` means forever.
+    /// lease lasts without a renewal.
+    ///
+    /// `wait` limits the time in the queue, and `None` means forever. It shortens no request, so a client
+    /// that does not want to wait still gets a free lock from slow replicas.
     pub fn new(
         now: Instant,
         key: &str,
@@ -130,6 +131,7 @@ impl Acquisition {
             sent: now,
             stage: Stage::New,
             may_have_joined: false,
+            is_taken: false,
             late_replies: 0,
             has_refreshed: false,
             backoff: RETRY_BACKOFF,
@@ -138,20 +140,17 @@ impl Acquisition {
 
     /// Returns the update that joins the queue or renews the place, unless the wait is over.
     pub fn attempt(&mut self, now: Instant) -> Result<LeaseRequest, LeaseFailure> {
-        let remaining =
-            self.deadline.map_or(Duration::MAX, |end| end.saturating_duration_since(now));
+        let is_over = self.is_over(now);
         let key = self.params.key.clone();
 
         match self.stage {
-            Stage::Undecided if remaining.is_zero() => Err(LeaseFailure::NoQuorum(key)),
-            Stage::Declined { .. } | Stage::Queued { .. } if remaining.is_zero() => {
-                Err(LeaseFailure::Taken(key))
-            }
+            Stage::Declined { .. } if is_over => Err(LeaseFailure::Taken(key)),
+            Stage::Queued { .. } if is_over && self.is_taken => Err(LeaseFailure::Taken(key)),
+            Stage::Undecided | Stage::Queued { .. } if is_over => Err(LeaseFailure::NoQuorum(key)),
             Stage::New | Stage::Undecided | Stage::Declined { .. } | Stage::Queued { .. } => {
                 self.sent = now;
                 self.stage = Stage::Undecided;
-                let timeout = remaining.clamp(ATTEMPT_TIMEOUT_MIN, REQUEST_TIMEOUT);
-                Ok(LeaseRequest { op: self.params.lock(None), timeout })
+                Ok(LeaseRequest { op: self.params.lock(None), timeout: REQUEST_TIMEOUT })
             }
         }
     }
@@ -163,8 +162,9 @@ impl Acquisition {
         result: Result<Acknowledged<StoreOp>, ClientError>,
     ) -> Result<AcquisitionStep, LeaseFailure> {
         let remaining = self.end().saturating_duration_since(now);
-        let may_have_joined = std::mem::replace(&mut self.may_have_joined, true);
         let backoff = std::mem::replace(&mut self.backoff, RETRY_BACKOFF);
+        let may_have_joined = self.may_have_joined;
+        self.may_have_joined |= !result.as_ref().is_err_and(ClientError::had_no_effect);
 
         match result {
             Ok(Acknowledged { ts, outcome, .. }) if !remaining.is_zero() => {
@@ -182,13 +182,18 @@ impl Acquisition {
                 let renew_at = now + remaining / RENEWALS_PER_TTL;
                 self.stage = Stage::Queued { fence, renew_at };
                 self.late_replies = 0;
-                // Even a client that does not want to wait must see the queue once.
-                Ok(AcquisitionStep::Watch(renew_at))
+
+                // Even a client that does not want to wait must see the queue once. If no renewal will
+                // follow, that answer is useful for as long as the place lasts.
+                let until = if self.is_over(renew_at) { self.end() } else { renew_at };
+                Ok(AcquisitionStep::Watch(until))
             }
             Ok(_) if self.late_replies == LATE_REPLIES_MAX => {
                 Err(LeaseFailure::TooShort(self.params.key.clone()))
             }
             Ok(_) => {
+                // A quorum has answered, so the client tries again even after the caller's deadline.
+                self.stage = Stage::New;
                 self.late_replies += 1;
                 Ok(AcquisitionStep::Retry)
             }
@@ -217,6 +222,7 @@ impl Acquisition {
         let is_half_over =
             now + Duration::from_millis(self.params.waiting_ttl_ms() / 2) > self.end();
         let place = values.iter().position(|value| *value == own);
+        self.is_taken = values.first().is_some_and(|first| *first != own);
 
         match (self.stage, place) {
             // The confirmation was late, so the lease could end before its first renewal. One further attempt
@@ -248,11 +254,16 @@ impl Acquisition {
             .map_or(self.backoff, |end| self.backoff.min(end.saturating_duration_since(now)))
     }
 
-    /// Returns the update that leaves the queue, for a client that gives up. Returns `None` if the last
-    /// attempt has not confirmed a place. If the client has one anyway, it expires by itself.
+    /// Returns the update that leaves the queue, for a client that gives up. Returns `None` if no attempt can
+    /// have joined it. An attempt whose outcome is unknown counts, because it may have taken the lock.
     pub fn leave(&self) -> Option<LeaseRequest> {
-        let request = LeaseRequest { op: self.params.unlock(), timeout: ATTEMPT_TIMEOUT_MIN };
-        matches!(self.stage, Stage::Queued { .. }).then_some(request)
+        let request = LeaseRequest { op: self.params.unlock(), timeout: REQUEST_TIMEOUT };
+        self.may_have_joined.then_some(request)
+    }
+
+    /// Returns whether the caller's wait is over at this time.
+    fn is_over(&self, time: Instant) -> bool {
+        self.deadline.is_some_and(|deadline| deadline <= time)
     }
 
     /// Returns the time until which the place that the last attempt has taken or renewed is certain to last.
@@ -515,6 +526,63 @@ mod tests {
         });
 
         assert!(matches!(next, [AcquisitionStep::Retry, AcquisitionStep::Hold(_)]));
+    }
+
+    /// Returns a client that does not want to wait, and the time at which it has sent its attempt.
+    fn impatient() -> (Acquisition, Instant) {
+        let start = Instant::now();
+        let mut acquisition =
+            Acquisition::new(start, "k", "ann".into(), 10 * SECOND, Some(Duration::ZERO));
+        assert_eq!(acquisition.attempt(start).unwrap().timeout, REQUEST_TIMEOUT);
+        (acquisition, start)
+    }
+
+    #[test]
+    fn wait_shortens_neither_attempt_nor_look_at_queue() {
+        let (mut acquisition, start) = impatient();
+
+        let next = acquisition.on_reply(start + SECOND, Ok(confirmation(None)));
+
+        assert!(matches!(next, Ok(AcquisitionStep::Watch(until)) if until == start + 10 * SECOND));
+    }
+
+    #[test]
+    fn lock_is_taken_only_if_the_queue_shows_it() {
+        let (mut acquisition, start) = impatient();
+        acquisition.on_reply(start, Ok(confirmation(None))).unwrap();
+
+        let unseen = acquisition.attempt(start).err();
+        acquisition.on_queue(start, &queue(&["bob", "ann"]));
+        let seen = acquisition.attempt(start).err();
+
+        assert!(matches!(unseen, Some(LeaseFailure::NoQuorum(_))), "{unseen:?}");
+        assert!(matches!(seen, Some(LeaseFailure::Taken(_))), "{seen:?}");
+    }
+
+    #[test]
+    fn late_confirmation_is_retried_after_the_wait() {
+        let (mut acquisition, start) = impatient();
+        let end = start + 10 * SECOND;
+
+        acquisition.on_reply(end, Ok(confirmation(None))).unwrap();
+
+        assert!(acquisition.attempt(end).is_ok());
+    }
+
+    #[test]
+    fn client_leaves_a_queue_that_it_may_have_joined() {
+        let errors = [
+            ClientError::Refused(Refusal::NoQuorum),
+            ClientError::SessionLost { may_take_effect: true },
+        ];
+
+        let leaves = errors.map(|error| {
+            let (mut acquisition, start) = impatient();
+            let _ = acquisition.on_reply(start, Err(error));
+            acquisition.leave().is_some()
+        });
+
+        assert_eq!(leaves, [false, true]);
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub enum LeaseError {
     /// A replica has a later version of the store, whose replies do not tell this client its fencing token.
     #[error("cannot wait for the lock {0:?} at a replica of a later version. Upgrade this program")]
     OtherVersion(String),
-    /// No quorum decided the last attempt in time.
+    /// The wait is over, and the replicas have not shown in time who holds the lock.
     #[error(
         "no quorum confirmed the lock {0:?} in time; `chinwag doctor` shows which replicas answer. If the \
          request takes effect later, its lease ends after the time to live"
@@ -110,8 +110,10 @@ impl From<LeaseFailure> for LeaseError {
 }
 
 impl Lease {
-    /// Acquires the lock on a key, with a lease that expires `ttl` after its last renewal. Waits up to `wait`
-    /// for the current holder, or indefinitely if `wait` is `None`.
+    /// Acquires the lock on a key, with a lease that expires `ttl` after its last renewal.
+    ///
+    /// `wait` limits the time in the queue, and `None` means forever. It shortens no request, so even a wait
+    /// of zero takes a free lock from slow replicas, and the call can last longer than `wait`.
     ///
     /// Afterwards `client` sees everything that earlier holders had seen when they released the lock. The
     /// lease has its own connection, so that slow requests of `client` delay no renewal. Waiting clients get
