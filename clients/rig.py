@@ -103,6 +103,8 @@ class Door:
         self.is_proxy = False
         #: Whether the door answers pings itself, so that a replica on a busy machine does not seem silent.
         self.answers_pings = True
+        #: Whether the door adds the header `Chinwag-Slow` to each response.
+        self.is_slow = False
         #: The number of updates with the header `Chinwag-Checked`.
         self.checked_updates = 0
         #: For each path, the statuses, bodies and headers with which the door answers the next requests.
@@ -148,7 +150,7 @@ class Door:
                             await source.read()
                         elif data.startswith(b"HEAD ") and self.answers_pings:
                             if await self._passes(is_reply=True):
-                                writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+                                writer.write(self._marked(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"))
                         elif await self._passes(is_reply=target is writer, is_check=is_health_check(data)):
                             if data.startswith(b"POST /v1/update"):
                                 data = await self._on_update(data, source, writer, back)
@@ -156,12 +158,18 @@ class Door:
                                 await self.before_query(data)
                             elif target is writer and self.on_event:
                                 unfinished = self._report_events(unfinished + data)
-                            target.write(data)
+                            target.write(self._marked(data))
                         elif self.state == "dead":
                             break
                 writer.close(), back.close()
 
             await asyncio.gather(relay(reader, back), relay(back_reader, writer))
+
+    def _marked(self, data):
+        """Adds the header of a slow server, if these bytes begin a response."""
+        if self.is_slow and data.startswith(b"HTTP/1.1 "):
+            return data.replace(b"\r\n", b"\r\nChinwag-Slow: true\r\n", 1)
+        return data
 
     def _report_events(self, stream):
         """Passes the complete events in these bytes to `on_event`, and returns the remaining bytes."""
@@ -218,7 +226,7 @@ def addresses_of(writer, *ends):
 
 
 def is_health_check(request):
-    """Tells whether this is a ping or a check for lag. Any slow call causes those."""
+    """Tells whether this is a ping or a background check. Any slow call or slow server causes those."""
     return request.startswith(b"HEAD ") or request.endswith(b'{"read":[]}')
 
 

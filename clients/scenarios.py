@@ -487,6 +487,64 @@ async def call_waits_for_a_lagging_server_if_no_other_is_ahead(site, key):
     assert second.requests == 0
 
 
+async def avoids(door, call):
+    """Makes a call, and returns whether it has sent no request through this door."""
+    requests = door.requests
+    await call()
+    return door.requests == requests
+
+
+@http_scenario
+async def calls_begin_elsewhere_while_a_server_is_slow(site, key):
+    client = await site.client(0, 1, timeout=LONG)
+    first, second, _ = client.doors
+    lock = await client.lock(key + "lock", ttl=LONG)
+    added, updates = [], []
+
+    async def add():
+        added.append(await client.add(key, 1))
+
+    async def record(request):
+        if b'"add"' in request and not is_checked(request):
+            updates.append(request)
+
+    async def use_a_new_session_and_the_lock():
+        named = await client.with_session(await client.session())
+        await reach(await named.watch(key=key), {key: [len(added)]})
+        await (await client.with_session(await client.session())).get(key)
+        await lock.put(key + "guarded", "value")
+
+    # Through a proxy, checked updates have no effect, so each addition takes one request without a check.
+    first.is_proxy = second.is_proxy = True
+    first.before_update = second.before_update = record
+    first.is_slow = True
+    await until(lambda: avoids(first, add))
+    assert len(updates) == len(added)
+    assert await avoids(first, use_a_new_session_and_the_lock)
+
+    first.is_slow = False
+    await until(lambda: avoids(second, add))
+
+
+@http_scenario
+async def slow_server_keeps_its_calls_if_no_other_can_serve_them(site, key):
+    client = await site.client(0, 1, 2, timeout=LONG)
+    first, cut_off, full = client.doors
+    cut_off.responses["query"] = refusals = [problem(503, "dependency_unreachable")] * 99
+    full.responses["update"] = failures = [problem(507, "disk_full")] * 99
+    first.is_slow = True
+
+    async def has_tried_both():
+        await client.add(key, 1)
+        return len(refusals) < 99 and len(failures) < 99
+
+    # The third server passes the check, so one call fails there. The next ones do not try it again.
+    await until(has_tried_both)
+    await until(lambda: avoids(full, lambda: client.add(key, 1)))
+
+    assert cut_off.requests == 0
+
+
 @http_scenario
 async def calls_fail_at_once_while_all_servers_are_down(site, key):
     async def outage(state):
@@ -569,6 +627,19 @@ async def session_outlasts_a_server_that_still_answers(site, key):
     client.doors[1].responses["query"] = [problem(503, "dependency_unreachable")] * 99
 
     assert await client.get(key) is None
+
+
+@http_scenario
+async def server_whose_disk_hangs_counts_as_stopped(site, key):
+    client = await site.client(0, 1, timeout=LONG)
+    first, second, _ = client.doors
+    await client.put(key, "saved")
+
+    first.responses = {path: [problem(503, "no_answer")] * 999 for path in ("query", "openapi.json")}
+    second.responses["query"] = [problem(503, "dependency_unreachable")] * 999
+
+    with fails("SessionLost"):
+        await client.get(key)
 
 
 @http_scenario

@@ -76,7 +76,7 @@ class Follower:
     async def _choose_server(self) -> Server:
         await self.requests.sleep(self._resume_at - monotonic())
 
-        self._server = self._server or self._session.current
+        self._server = self._server or self._session.choose_server()
         while self._failures.retry_at(self._server) > monotonic() and not self._session.loss:
             await self.requests.sleep(PAUSE)
             self._server = self._servers.after(self._server)

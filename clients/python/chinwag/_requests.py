@@ -14,7 +14,18 @@ from typing import Any, TypeVar
 
 from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json, is_not_issued
 from ._process import process
-from ._servers import CALLS, CHECK_TIME, PROBES, Failures, Pool, Probe, Server, Watchdog, parse_timeline
+from ._servers import (
+    CALLS,
+    CHECK_TIME,
+    EMPTY_QUERY,
+    PROBES,
+    Failures,
+    Pool,
+    Probe,
+    Server,
+    Watchdog,
+    parse_timeline,
+)
 from ._session import Session, Tokens
 from ._sockets import sockets
 from ._transport import Expired, Limit, Request, Response, Slots, Span, Transport, finish
@@ -31,9 +42,6 @@ TOKENS_MAX = 32
 #: stale, so a broken one does not mean that the server is down.
 _STALE_MAX = 16
 
-#: A query of the store that reads nothing, but needs everything that the session has seen.
-_EMPTY_QUERY = b'{"read":[]}'
-
 
 class Cancelled(Exception):
     """The time `Requests.until` has passed."""
@@ -49,7 +57,7 @@ class Requests:
         self.until = math.inf
         self._pool = pool
         #: The query with which a waiting call checks whether its server lags.
-        self._probe_query = _EMPTY_QUERY if session.servers.is_store else None
+        self._probe_query = EMPTY_QUERY if session.servers.is_store else None
         #: The time at which the current call gives up, unless a server has come back by then.
         self._return_by = math.inf
 
@@ -83,7 +91,7 @@ class Requests:
         were_down = servers.are_down
         self._return_by = monotonic() + servers.return_time() if were_down else math.inf
 
-        first = server = (near or session).current
+        first = server = (near or session).choose_server()
         failures = Failures(servers)
         rounds = 0
 
@@ -98,6 +106,8 @@ class Requests:
                     share = min(end - monotonic(), timeout / len(servers.all))
                     reply = await self.attempt(send, server, share, failures.stall_timeout(server), call)
                     self._move(first, server, failures)
+                    if server.is_slow:  # The next call should already have an alternative.
+                        servers.check_slowness()
                     return reply
             except Error as error:
                 if error.code == "session_lost" and may_end:
@@ -406,16 +416,21 @@ async def _probe(alive: weakref.ref[Session], pause: float) -> None:
         return
 
     for server in session.servers.before(session.current):
+        if server.is_slow:
+            continue
+
         try:
             requests = Requests(session.fork(), sockets(), PROBES)
-            await requests.attempt(lambda one: one.ask("query", _EMPTY_QUERY), server, CHECK_TIME, math.inf)
+            await requests.attempt(lambda one: one.ask("query", EMPTY_QUERY), server, CHECK_TIME, math.inf)
         except Error as error:
             # Only the store knows this query, but another service's refusal also shows that the server is up.
             if error.code != "invalid_request":
                 continue
 
-        session.return_to(server)
-        break
+        # The response to the probe can be the first one that says so.
+        if not server.is_slow:
+            session.return_to(server)
+            break
 
     session.probing_in = None
     if not session.is_named:  # There can be many named sessions, so only their requests cause probes.

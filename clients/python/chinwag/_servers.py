@@ -3,6 +3,8 @@
 A server is silent if it answers no ping, and down if it has answered nothing for longer than a restart takes.
 It lags if it answers, but keeps a session waiting that another server can serve, as during a catch-up.
 It is only busy if it completes requests slowly. Then calls wait longer, because a retry adds to the load.
+It is slow if it says so, because its disk is much slower than those of its peers. Calls then begin at an
+alternative: a server that has shown that it gets the updates of the slow one.
 
 A timeline is one history of a cluster, and each restore from a backup starts a new one. A client must follow
 when its whole cluster is restored, but must avoid a machine that was restored while the original cluster
@@ -47,6 +49,15 @@ _GONE_AFTER = 3.0
 
 #: Seconds between retries at a proxy that keeps refusing a call. A busy server asks for the same pause.
 _REFUSAL_PAUSE = 1.0
+
+#: Seconds between two questions whether a server is still slow, or has become an alternative.
+_RECHECK_PAUSE = 1.0
+
+#: The pause for an alternative doubles up to this number of seconds, if calls keep failing there.
+_RECHECK_PAUSE_MAX = 60.0
+
+#: A query of the store that reads nothing, but needs everything that the session has seen.
+EMPTY_QUERY = b'{"read":[]}'
 
 #: The greatest number in an idempotency key.
 _KEY_NUMBER_MAX = 2**30 - 1
@@ -111,6 +122,13 @@ class Server:
         self._busy_until = -math.inf
         #: While the server lags: a probe that it must answer before new sessions begin here again.
         self._overdue: Probe | None = None
+        #: Whether the last response had the header `Chinwag-Slow`.
+        self.is_slow = False
+        #: Whether calls may begin here instead of at a slow server.
+        self.is_alternative = False
+        self._last_token = ""
+        self._recheck_at, self._recheck_pause = -math.inf, _RECHECK_PAUSE
+        self._alternative_checks: SharedJob[None] = SharedJob()
         self._pings: SharedJob[None] = SharedJob()
         self._lag_checks: SharedJob[None] = SharedJob()
         self._timelines: SharedJob[int | None] = SharedJob()
@@ -162,6 +180,18 @@ class Server:
             self._failed_at = monotonic()
             self._failing_since = min(self._failing_since, self._pinged_since, self._failed_at)
 
+    def on_failed_call(self) -> None:
+        """Stops using this server as an alternative, so that avoiding a slow one does not cost each call."""
+        with process().mutex:
+            if self.is_alternative:
+                # Back off, because a server can pass the check and still fail calls, as with a full disk.
+                self.is_alternative = False
+                self._recheck_pause = min(2 * self._recheck_pause, _RECHECK_PAUSE_MAX)
+                self._recheck_at = monotonic() + self._recheck_pause
+
+    def forget_alternative(self) -> None:
+        self.is_alternative, self._recheck_pause = False, _RECHECK_PAUSE
+
     def slots(self, transport: Transport, pool: Pool) -> Slots:
         return transport.slots((self._origin, pool), pool.size)
 
@@ -177,9 +207,11 @@ class Server:
             self._on_no_response(sent_at)
             raise self.explain(problem, request.is_sent) from None
 
-        # A proxy's error page does not show that the server behind it is alive.
+        # A proxy's error page is no sign of life, and neither is the error of a server whose disk hangs.
         if response.status < 500 or "chinwag-service-version" in response.headers:
             self._on_response(sent_at)
+            self._last_token = response.token or self._last_token
+            self.is_slow = "chinwag-slow" in response.headers
         else:
             self._on_no_response(sent_at)
         return response
@@ -214,6 +246,17 @@ class Server:
         if probe := self._overdue:
             self._lag_checks.start(lambda: self._check_catch_up(probe))
 
+    def recheck(self, slow: "Server") -> None:
+        """Finds out in the background whether this server is still slow, or is an alternative to `slow`."""
+        if monotonic() < self._recheck_at:
+            return
+        self._recheck_at = monotonic() + _RECHECK_PAUSE
+
+        if self.is_slow:
+            self.ping()
+        elif not self.is_alternative:
+            self._alternative_checks.start(lambda: self._check_alternative(slow))
+
     def ask_timeline(self) -> Job[int | None]:
         """Asks for the timeline that the server has now."""
         return self._timelines.start(self._timeline)
@@ -231,6 +274,8 @@ class Server:
 
     async def _check_lag(self, probe: Probe, others: list["Server"]) -> None:
         timeout = _STALL_TIMEOUT + self.allowance
+        if any(other.is_slow and not other.is_gone for other in others):
+            timeout += CHECK_TIME  # The gossip of a slow server is late at all the others.
         if await self._send_probe(probe, timeout) or self.is_silent:
             return
 
@@ -248,6 +293,14 @@ class Server:
         # A refusal counts too, because a server that knows that it cannot get the updates delays nobody.
         if await self._send_probe(probe, _PING_TIMEOUT):
             self._overdue = None
+
+    async def _check_alternative(self, slow: "Server") -> None:
+        # A ping is not enough. If a session wrote both at the slow server and at one that is cut off from it,
+        # neither could serve that session.
+        probe = Probe(EMPTY_QUERY, slow._last_token)
+        response = await self._send_probe(probe, _PING_TIMEOUT + slow.allowance)
+        # Only the store knows this query, so for another service we learn only that the server is up.
+        self.is_alternative = response is not None and response.status in (200, 400)
 
     async def _send_probe(self, probe: Probe, timeout: float) -> Response | None:
         request = self.request("query", probe.query, {"Chinwag-Session": probe.tokens})
@@ -334,12 +387,31 @@ class Servers:
         """Returns the server at which a new session begins."""
         return min(self.all, key=lambda server: (server.is_silent, server.is_lagging))
 
+    def instead_of(self, server: Server) -> Server:
+        """Returns the server itself, unless it is slow and has an alternative."""
+        if server.is_slow:
+            for other in self.all:
+                if other.is_alternative and not (other.is_slow or other.is_silent or other.is_lagging):
+                    return other
+        return server
+
+    def check_slowness(self) -> None:
+        """While a server is slow, looks for alternatives and for its recovery."""
+        slow = next((server for server in self.all if server.is_slow), None)
+        for server in self.all:
+            if slow and len(self.all) > 1:
+                server.recheck(slow)
+            else:
+                server.forget_alternative()
+
     def check_health(self, current: Server) -> None:
         """Asks the servers that calls avoid whether they have recovered. An idle client asks nobody."""
         preferred, are_down = self.before(current), self.are_down
         for server in self.all:
             server.check_catch_up()
-            if are_down or (server.is_silent and server in preferred):
+            # A disk that hangs can first look like lag. Only pings show since when its server is unreachable.
+            may_hang = server.is_lagging and monotonic() > server.heard_at + 2 * _STALL_TIMEOUT
+            if are_down or may_hang or (server.is_silent and server in preferred):
                 server.ping()
 
     def before(self, server: Server) -> list[Server]:
@@ -474,6 +546,7 @@ class Failures:
         if error.code == "timeout" and not error.status and isinstance(self.last.get(server), NotSent):
             error.args = (f"{error}. The previous attempt: {self.last[server]}",)
 
+        server.on_failed_call()
         self.last[server] = error
         self._retry_at[server] = monotonic() + pause
         if not self.reported or _rank(error) >= _rank(self.reported):

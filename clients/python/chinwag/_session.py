@@ -99,6 +99,16 @@ class Session:
         for tell in self.on_loss.copy():
             tell()
 
+    def choose_server(self) -> Server:
+        """Returns the server at which the next call or watch begins, which leaves a slow one if it can.
+
+        Calls in progress stay where they are, because a retry would add load and a second record.
+        """
+        self.servers.check_slowness()
+        with process().mutex:
+            self.current = self.servers.instead_of(self.current)
+            return self.current
+
     def move(self, old: Server, new: Server, failures: Failures) -> None:
         """Makes later requests start at `new`, which has answered after `old` failed.
 

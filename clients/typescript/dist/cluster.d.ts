@@ -12,11 +12,16 @@ export declare class Cluster {
     /** The number of requests and watches in progress. */
     activeCalls: number;
     constructor(urls: string[], secret: string | undefined, serviceVersion: number | undefined);
+    /** The server to which sessions return. */
     get preferred(): Server;
     get isDown(): boolean;
     /** Returns the server at which a new session begins. */
     firstResponsive(): Server;
     after(server: Server): Server;
+    /** Returns the server itself, unless it is slow and has an alternative. */
+    insteadOf(server: Server): Server;
+    /** While a server is slow, looks for alternatives and for its recovery. */
+    checkSlowness(): void;
     /** Asks the servers that calls avoid whether they have recovered. An idle client asks nobody. */
     checkHealth(current: Server): void;
     /**

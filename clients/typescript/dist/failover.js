@@ -59,7 +59,7 @@ class Call {
     #mayTakeEffect = false;
     #rounds = 0;
     constructor(session, options) {
-        const { timeoutMs = session.timeoutMs, began = now(), server = session.server } = options;
+        const { timeoutMs = session.timeoutMs, began = now(), server = session.chooseServer() } = options;
         const { servers } = session.cluster;
         this.#session = session;
         this.#options = options;
@@ -132,6 +132,9 @@ class Call {
     #onAnswer(server) {
         if (server !== this.#first)
             this.#session.moveTo(server, this.#failures);
+        // The next call should already have an alternative.
+        if (server.isSlow)
+            this.#session.cluster.checkSlowness();
     }
     /** Records the error if another server may succeed, and otherwise throws it. */
     #onFailure(attempt, error) {

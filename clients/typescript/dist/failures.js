@@ -30,6 +30,7 @@ export class Failures {
         if (!this.#mostInformative || rankOf(error) >= rankOf(this.#mostInformative)) {
             this.#mostInformative = error;
         }
+        server.onFailedCall();
         if (error.code === "no_answer" || server.isSilent)
             server.onFailure();
     }

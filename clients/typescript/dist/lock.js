@@ -84,7 +84,7 @@ export class Lease {
         const guard = { holder: { key: this.#key, holder: this.holder } };
         const batch = { conditions: [guard, ...conditions], changes: checkArray(changes, "changes") };
         try {
-            return await this.#writer.write(this.#session, { batch }, this.#renewer.server);
+            return await this.#writer.write(this.#session, { batch }, this.#renewer.chooseServer());
         }
         catch (error) {
             if (!(error instanceof DeclinedError))
@@ -267,7 +267,7 @@ export class Lease {
     /** Leaves the queue in the client's session, so that the next holder sees its writes. */
     #unlock({ purpose, timeoutMs }) {
         const body = toJson({ unlock: { key: this.#key, holder: this.holder } });
-        const { server } = this.#renewer;
+        const server = this.#renewer.chooseServer();
         return sendUpdate(this.#session.latest(), body, { purpose, timeoutMs, server, keepsSession: true });
     }
     /** Returns the index of this holder in the queue, or -1. */

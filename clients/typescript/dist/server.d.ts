@@ -9,6 +9,8 @@ export declare const IDLE_TIMEOUT_MS = 25000;
 export declare const RESTART_MS = 5000;
 /** The timeout for asking a server whether it can serve a session, or for its timeline (timelines.ts). */
 export declare const CHECK_TIMEOUT_MS = 2000;
+/** A query that a server answers only when it has everything that the session has seen. */
+export declare const EMPTY_READ = "{\"read\":[]}";
 /** A query that a server answers only when it has all updates that these session tokens cover. */
 export interface Probe {
     query: string;
@@ -41,6 +43,10 @@ export declare class Server {
     /** The time of the fastest response so far, or 0 without one. */
     get roundTripMs(): number;
     get isLagging(): boolean;
+    /** Whether the last response had the header `Chinwag-Slow`. */
+    get isSlow(): boolean;
+    /** Whether calls may begin here instead of at a slow server. */
+    get isAlternative(): boolean;
     /**
      * The extra time that a request gets, because this server has just completed others slowly. It is twice the
      * time of such a request, and runs down from the moment of its response.
@@ -52,6 +58,11 @@ export declare class Server {
     send(request: HttpRequest, scope: Scope): Promise<HttpResponse>;
     onCompletion(sentAt: number): void;
     onFailure(): void;
+    /** Stops using this server as an alternative, so that avoiding a slow one does not cost each call. */
+    onFailedCall(): void;
+    forgetAlternative(): void;
+    /** Finds out in the background whether this server is still slow, or is an alternative to `slow`. */
+    recheck(slow: Server): void;
     /** Sends a request that waits for no replica, to tell a silent server from a slow request. */
     ping(): Promise<void>;
     /** Finds out whether this server lags behind one of the others. Concurrent callers share one check. */

@@ -3,7 +3,8 @@
 // A server is silent if it answers no ping, and down if it has answered nothing for longer than a restart
 // takes. It lags if it answers, but keeps a session waiting that another server can serve, as during a
 // catch-up. It is only busy if it completes requests slowly. Then calls wait longer, because a retry adds to
-// the load.
+// the load. It is slow if it says so, because its disk is much slower than those of its peers. Calls then
+// begin at an alternative: a server that has shown that it gets the updates of the slow one.
 import { Pool } from "./pool.js";
 import { now, Scope } from "./time.js";
 import { isSuccess } from "./transport.js";
@@ -20,6 +21,12 @@ export const CHECK_TIMEOUT_MS = 2_000;
 const PING_TIMEOUT_MS = 4_000;
 /** A server must be unreachable for this time before a session gives up the updates that only it has. */
 const GONE_AFTER_MS = 3_000;
+/** The pause between two questions whether a server is still slow, or has become an alternative. */
+const RECHECK_PAUSE_MS = 1_000;
+/** The pause for an alternative doubles up to this time, if calls keep failing there. */
+const RECHECK_PAUSE_MS_MAX = 60_000;
+/** A query that a server answers only when it has everything that the session has seen. */
+export const EMPTY_READ = '{"read":[]}';
 export class Server {
     url;
     /**
@@ -44,6 +51,12 @@ export class Server {
     #busyUntil = -Infinity;
     /** While the server lags: a probe that it must answer before new sessions begin here again. */
     #overdue;
+    #isSlow = false;
+    #isAlternative = false;
+    #lastToken = "";
+    #recheckAt = -Infinity;
+    #recheckPauseMs = RECHECK_PAUSE_MS;
+    #pendingAlternativeCheck;
     #pendingPing;
     #pendingLagCheck;
     constructor(url, commonHeaders, isClientBusy) {
@@ -87,6 +100,14 @@ export class Server {
     get isLagging() {
         return this.#overdue !== undefined;
     }
+    /** Whether the last response had the header `Chinwag-Slow`. */
+    get isSlow() {
+        return this.#isSlow;
+    }
+    /** Whether calls may begin here instead of at a slow server. */
+    get isAlternative() {
+        return this.#isAlternative && !this.#isSlow && !this.isSilent && !this.isLagging;
+    }
     /**
      * The extra time that a request gets, because this server has just completed others slowly. It is twice the
      * time of such a request, and runs down from the moment of its response.
@@ -113,11 +134,15 @@ export class Server {
             this.#onNoResponse(sentAt);
             throw error;
         }
-        // A proxy's error page does not show that the server behind it is alive.
-        if (response.status < 500 || "chinwag-service-version" in response.headers)
+        // A proxy's error page is no sign of life, and neither is the error of a server whose disk hangs.
+        if (response.status < 500 || "chinwag-service-version" in response.headers) {
             this.#onResponse(sentAt);
-        else
+            this.#lastToken = response.headers["chinwag-session"] ?? this.#lastToken;
+            this.#isSlow = "chinwag-slow" in response.headers;
+        }
+        else {
             this.#onNoResponse(sentAt);
+        }
         return response;
     }
     onCompletion(sentAt) {
@@ -127,6 +152,29 @@ export class Server {
     onFailure() {
         this.#failedAt = now();
         this.#failingSince = Math.min(this.#failingSince, this.#pingedSince, this.#failedAt);
+    }
+    /** Stops using this server as an alternative, so that avoiding a slow one does not cost each call. */
+    onFailedCall() {
+        if (!this.#isAlternative)
+            return;
+        // Back off, because a server can pass the check and still fail calls, as with a full disk.
+        this.#isAlternative = false;
+        this.#recheckPauseMs = Math.min(2 * this.#recheckPauseMs, RECHECK_PAUSE_MS_MAX);
+        this.#recheckAt = now() + this.#recheckPauseMs;
+    }
+    forgetAlternative() {
+        this.#isAlternative = false;
+        this.#recheckPauseMs = RECHECK_PAUSE_MS;
+    }
+    /** Finds out in the background whether this server is still slow, or is an alternative to `slow`. */
+    recheck(slow) {
+        if (now() < this.#recheckAt)
+            return;
+        this.#recheckAt = now() + RECHECK_PAUSE_MS;
+        if (this.#isSlow)
+            void this.ping();
+        else if (!this.#isAlternative)
+            this.#pendingAlternativeCheck ??= this.#checkAlternative(slow);
     }
     /** Sends a request that waits for no replica, to tell a silent server from a slow request. */
     ping() {
@@ -168,7 +216,9 @@ export class Server {
             this.#pingedSince = Infinity;
     }
     async #checkLag(probe, others) {
-        const timeoutMs = STALL_TIMEOUT_MS + this.allowanceMs;
+        // The gossip of a slow server is late at all the others.
+        const gossipDelayMs = others.some((other) => other.isSlow && !other.isGone) ? CHECK_TIMEOUT_MS : 0;
+        const timeoutMs = STALL_TIMEOUT_MS + this.allowanceMs + gossipDelayMs;
         const isBlocked = !(await this.#sendProbe(probe, timeoutMs)) && !this.isSilent;
         for (const other of others) {
             if (!isBlocked || this.#overdue || other.isSilent)
@@ -190,6 +240,15 @@ export class Server {
         if (await this.#sendProbe(probe, PING_TIMEOUT_MS))
             this.#overdue = undefined;
         this.#pendingLagCheck = undefined;
+    }
+    async #checkAlternative(slow) {
+        // A ping is not enough. If a session wrote both at the slow server and at one that is cut off from it,
+        // neither could serve that session.
+        const probe = { query: EMPTY_READ, tokens: slow.#lastToken };
+        const response = await this.#sendProbe(probe, PING_TIMEOUT_MS + slow.allowanceMs);
+        // Only the store knows this query, so for another service we learn only that the server is up.
+        this.#isAlternative = response?.status === 200 || response?.status === 400;
+        this.#pendingAlternativeCheck = undefined;
     }
     #sendProbe({ query, tokens }, timeoutMs) {
         const headers = { "Chinwag-Session": tokens };

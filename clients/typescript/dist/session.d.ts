@@ -2,7 +2,7 @@ import { Attempt } from "./attempt.js";
 import type { Cluster } from "./cluster.js";
 import { type ChinwagError } from "./errors.js";
 import type { Failures } from "./failures.js";
-import type { Probe, Server } from "./server.js";
+import { type Probe, type Server } from "./server.js";
 interface Settings {
     timeoutMs: number;
     /** Makes the session a named one, which never ends. */
@@ -22,8 +22,6 @@ export declare class Session {
     get seen(): ReadonlySet<string>;
     /** All tokens as one text. */
     get token(): string;
-    /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
-    get server(): Server;
     /** The reason for which the session has ended, if it has. */
     get loss(): ChinwagError | undefined;
     get timeoutPerServerMs(): number;
@@ -53,6 +51,12 @@ export declare class Session {
      * Its successor starts at `witness`, the server that reported the loss.
      */
     end(witness: Server, { message, status }: ChinwagError): void;
+    /**
+     * Returns the server at which the next call or watch begins, which leaves a slow one if it can.
+     *
+     * Calls in progress stay where they are, because a retry would add load and a second record.
+     */
+    chooseServer(): Server;
     /** Makes later requests begin at another server, after these failures. */
     moveTo(server: Server, failures: Failures): void;
     /** Tries in the background to return to the preferred server. An idle client sends no probes. */

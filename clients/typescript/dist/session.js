@@ -7,6 +7,7 @@
 import { Attempt, sessionHeaders } from "./attempt.js";
 import { SessionLostError } from "./errors.js";
 import { errorOf, hasCode } from "./problems.js";
+import { EMPTY_READ } from "./server.js";
 import { now } from "./time.js";
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
 const TOKENS_MAX = 32;
@@ -14,8 +15,6 @@ const TOKENS_MAX = 32;
 const PROBE_MS = 1_000;
 /** The pause between two probes doubles up to this time, if the preferred server hangs again and again. */
 const PROBE_PAUSE_MS_MAX = 60_000;
-/** A query that a server answers only when it has everything that the session has seen. */
-const EMPTY_READ = '{"read":[]}';
 /** A session never forgets a token. If it is lost, it fails for good, and a successor takes its place. */
 export class Session {
     cluster;
@@ -33,6 +32,7 @@ export class Session {
     #loss;
     #successor;
     #lossListeners = new Set();
+    /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
     #server;
     #probePauseMs = PROBE_MS;
     #probeAt = now() + PROBE_MS;
@@ -51,10 +51,6 @@ export class Session {
     /** All tokens as one text. */
     get token() {
         return [...this.#seen].join(",");
-    }
-    /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
-    get server() {
-        return this.#server;
     }
     /** The reason for which the session has ended, if it has. */
     get loss() {
@@ -135,6 +131,16 @@ export class Session {
         for (const listener of [...this.#lossListeners])
             listener();
     }
+    /**
+     * Returns the server at which the next call or watch begins, which leaves a slow one if it can.
+     *
+     * Calls in progress stay where they are, because a retry would add load and a second record.
+     */
+    chooseServer() {
+        this.cluster.checkSlowness();
+        this.#server = this.cluster.insteadOf(this.#server);
+        return this.#server;
+    }
     /** Makes later requests begin at another server, after these failures. */
     moveTo(server, failures) {
         const old = this.#server;
@@ -150,7 +156,8 @@ export class Session {
     }
     /** Tries in the background to return to the preferred server. An idle client sends no probes. */
     probeIfDue() {
-        if (this.#server === this.cluster.preferred || now() < this.#probeAt)
+        // Only `chooseServer` leaves a slow server, because it knows which others fail calls.
+        if (this.#server === this.cluster.preferred || this.#server.isSlow || now() < this.#probeAt)
             return;
         this.#probeAt = now() + this.#probePauseMs;
         void this.#tryToReturn(this.cluster.preferred);
@@ -176,6 +183,9 @@ export class Session {
         finally {
             attempt.scope.close();
         }
+        // The response to the probe can be the first one that says so.
+        if (server.isSlow)
+            return;
         this.#server = server;
         this.#returnedAt = now();
     }

@@ -68,7 +68,7 @@ class Subscription {
     }
     async *run() {
         const signal = this.#signal;
-        let server = this.#session.server;
+        let server = this.#session.chooseServer();
         while (!signal.aborted) {
             const attempt = new Attempt(this.#session, server, { timeoutMs: this.#timeoutMs, signal });
             try {

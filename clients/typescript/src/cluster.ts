@@ -28,8 +28,9 @@ export class Cluster {
     this.timelines = new Timelines(this.servers);
   }
 
+  /** The server to which sessions return. */
   get preferred(): Server {
-    return this.servers[0];
+    return this.servers.find((server) => !server.isSlow) ?? this.servers[0];
   }
 
   get isDown(): boolean {
@@ -46,6 +47,21 @@ export class Cluster {
     return this.servers[(this.servers.indexOf(server) + 1) % this.servers.length];
   }
 
+  /** Returns the server itself, unless it is slow and has an alternative. */
+  insteadOf(server: Server): Server {
+    if (!server.isSlow) return server;
+    return this.servers.find((other) => other.isAlternative) ?? server;
+  }
+
+  /** While a server is slow, looks for alternatives and for its recovery. */
+  checkSlowness(): void {
+    const slow = this.servers.find((server) => server.isSlow);
+    for (const server of this.servers) {
+      if (slow && this.servers.length > 1) server.recheck(slow);
+      else server.forgetAlternative();
+    }
+  }
+
   /** Asks the servers that calls avoid whether they have recovered. An idle client asks nobody. */
   checkHealth(current: Server): void {
     const { isDown } = this;
@@ -53,7 +69,9 @@ export class Cluster {
 
     for (const [index, server] of this.servers.entries()) {
       server.checkCatchUp();
-      if (isDown || (server.isSilent && index < rank)) void server.ping();
+      // A disk that hangs can first look like lag. Only pings show since when its server is unreachable.
+      const mayHang = server.isLagging && !server.hasJustAnswered;
+      if (isDown || mayHang || (server.isSilent && index < rank)) void server.ping();
     }
   }
 

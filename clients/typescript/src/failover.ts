@@ -93,7 +93,7 @@ class Call {
   #rounds = 0;
 
   constructor(session: Session, options: CallOptions) {
-    const { timeoutMs = session.timeoutMs, began = now(), server = session.server } = options;
+    const { timeoutMs = session.timeoutMs, began = now(), server = session.chooseServer() } = options;
     const { servers } = session.cluster;
 
     this.#session = session;
@@ -175,6 +175,8 @@ class Call {
 
   #onAnswer(server: Server): void {
     if (server !== this.#first) this.#session.moveTo(server, this.#failures);
+    // The next call should already have an alternative.
+    if (server.isSlow) this.#session.cluster.checkSlowness();
   }
 
   /** Records the error if another server may succeed, and otherwise throws it. */

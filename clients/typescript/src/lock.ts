@@ -109,7 +109,7 @@ export class Lease implements Lock {
     const guard = { holder: { key: this.#key, holder: this.holder } };
     const batch = { conditions: [guard, ...conditions], changes: checkArray(changes, "changes") };
     try {
-      return await this.#writer.write(this.#session, { batch }, this.#renewer.server);
+      return await this.#writer.write(this.#session, { batch }, this.#renewer.chooseServer());
     } catch (error) {
       if (!(error instanceof DeclinedError)) throw error;
       // The false condition can be one of the caller's, and not the guard.
@@ -295,7 +295,7 @@ export class Lease implements Lock {
   /** Leaves the queue in the client's session, so that the next holder sees its writes. */
   #unlock({ purpose, timeoutMs }: CallOptions): Promise<Receipt> {
     const body = toJson({ unlock: { key: this.#key, holder: this.holder } });
-    const { server } = this.#renewer;
+    const server = this.#renewer.chooseServer();
     return sendUpdate(this.#session.latest(), body, { purpose, timeoutMs, server, keepsSession: true });
   }
 

@@ -10,7 +10,7 @@ import type { Cluster } from "./cluster.js";
 import { type ChinwagError, SessionLostError } from "./errors.js";
 import type { Failures } from "./failures.js";
 import { errorOf, hasCode } from "./problems.js";
-import type { Probe, Server } from "./server.js";
+import { EMPTY_READ, type Probe, type Server } from "./server.js";
 import { now } from "./time.js";
 
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
@@ -21,9 +21,6 @@ const PROBE_MS = 1_000;
 
 /** The pause between two probes doubles up to this time, if the preferred server hangs again and again. */
 const PROBE_PAUSE_MS_MAX = 60_000;
-
-/** A query that a server answers only when it has everything that the session has seen. */
-const EMPTY_READ = '{"read":[]}';
 
 interface Settings {
   timeoutMs: number;
@@ -53,6 +50,7 @@ export class Session {
   #successor: Session | undefined;
   readonly #lossListeners = new Set<() => void>();
 
+  /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
   #server: Server;
   #probePauseMs = PROBE_MS;
   #probeAt = now() + PROBE_MS;
@@ -74,11 +72,6 @@ export class Session {
   /** All tokens as one text. */
   get token(): string {
     return [...this.#seen].join(",");
-  }
-
-  /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
-  get server(): Server {
-    return this.#server;
   }
 
   /** The reason for which the session has ended, if it has. */
@@ -167,6 +160,17 @@ export class Session {
     for (const listener of [...this.#lossListeners]) listener();
   }
 
+  /**
+   * Returns the server at which the next call or watch begins, which leaves a slow one if it can.
+   *
+   * Calls in progress stay where they are, because a retry would add load and a second record.
+   */
+  chooseServer(): Server {
+    this.cluster.checkSlowness();
+    this.#server = this.cluster.insteadOf(this.#server);
+    return this.#server;
+  }
+
   /** Makes later requests begin at another server, after these failures. */
   moveTo(server: Server, failures: Failures): void {
     const old = this.#server;
@@ -183,7 +187,8 @@ export class Session {
 
   /** Tries in the background to return to the preferred server. An idle client sends no probes. */
   probeIfDue(): void {
-    if (this.#server === this.cluster.preferred || now() < this.#probeAt) return;
+    // Only `chooseServer` leaves a slow server, because it knows which others fail calls.
+    if (this.#server === this.cluster.preferred || this.#server.isSlow || now() < this.#probeAt) return;
 
     this.#probeAt = now() + this.#probePauseMs;
     void this.#tryToReturn(this.cluster.preferred);
@@ -207,6 +212,9 @@ export class Session {
     } finally {
       attempt.scope.close();
     }
+
+    // The response to the probe can be the first one that says so.
+    if (server.isSlow) return;
 
     this.#server = server;
     this.#returnedAt = now();

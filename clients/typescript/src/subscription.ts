@@ -95,7 +95,7 @@ class Subscription<M extends Message> {
 
   async *run(): AsyncGenerator<M | Contact> {
     const signal = this.#signal;
-    let server = this.#session.server;
+    let server = this.#session.chooseServer();
 
     while (!signal.aborted) {
       const attempt = new Attempt(this.#session, server, { timeoutMs: this.#timeoutMs, signal });
