@@ -157,6 +157,28 @@ tests:
           - { labels: '{alertname="ChinwagQueriesBlocked", instance="paris"}', value: 1 }
           - { labels: '{alertname="ChinwagMessagesDropped", instance="paris", reason="unknown_key"}', value: 1 }
 
+  - name: slow member raises the alert for its disk, and hides no other one
+    interval: 1m
+    input_series:
+      - *up
+      - *alone
+      - *held
+      - *heard
+      - *equal
+      - { series: 'chinwag_replica_state{job="chinwag", instance="paris", state="ready"}', values: 0x40 }
+      - { series: 'chinwag_replica_state{job="chinwag", instance="paris", state="slow"}', values: 1x40 }
+      # Only every fourth sync is slow, so the average is 125 ms.
+      - { series: 'chinwag_fsync_seconds_sum{job="chinwag", instance="paris"}', values: 0+25x40 }
+      - { series: 'chinwag_fsync_seconds_count{job="chinwag", instance="paris"}', values: 0+200x40 }
+      - { series: 'chinwag_query_held_back_oldest_seconds{job="chinwag", instance="paris"}', values: 50x40 }
+      - { series: 'chinwag_replication_lag_updates{job="chinwag", instance="paris", peer="rm1"}', values: 99x40 }
+    promql_expr_test:
+      - <<: *fired
+        exp_samples:
+          - { labels: '{alertname="ChinwagDiskSlow", instance="paris"}', value: 1 }
+          - { labels: '{alertname="ChinwagQueriesBlocked", instance="paris"}', value: 1 }
+          - { labels: '{alertname="ChinwagReplicationLags", instance="paris", peer="rm1"}', value: 1 }
+
   - name: different values and missing audits raise alerts
     interval: 1m
     input_series:

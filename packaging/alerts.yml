@@ -27,11 +27,12 @@ groups:
             {{- else }}it is leaving, or reaches fewer members than `ack_replicas`. Start or reconnect the other members.
             {{- end }}
 
-      # All other states end by themselves. One alert covers them, so that a change between them does not reset the delay.
+      # `ChinwagDiskSlow` covers the state `slow`. All other states end by themselves. One alert covers them, so that a
+      # change between them does not reset the delay.
       - alert: ChinwagRecoverySlow
         expr: >-
           chinwag_members
-          unless ignoring (state) chinwag_replica_state{state=~"ready|full|diverged|read_only"} == 1
+          unless ignoring (state) chinwag_replica_state{state=~"ready|slow|full|diverged|read_only"} == 1
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -50,14 +51,21 @@ groups:
             {{ $labels.instance }} is running out of disk space, and refuses updates well before `df` shows 100 %.
             Enlarge the disk, or delete keys. If a member is absent, start it, because the others keep its updates.
 
-      # The delay is longer than the range, so that one slow sync of an idle replica raises no alert.
+      # The delay is longer than the range, so that one slow sync of an idle replica raises no alert. A member can be
+      # in the state `slow` with a lower average, if only some of its syncs are slow.
       - alert: ChinwagDiskSlow
-        expr: rate(chinwag_fsync_seconds_sum[5m]) / rate(chinwag_fsync_seconds_count[5m]) > 0.2
+        expr: >-
+          rate(chinwag_fsync_seconds_sum[5m]) / rate(chinwag_fsync_seconds_count[5m]) > 0.2
+          or (
+            rate(chinwag_fsync_seconds_sum[5m]) / rate(chinwag_fsync_seconds_count[5m])
+            and ignoring (state) chinwag_replica_state{state="slow"} == 1
+          )
         for: 10m
         labels: { severity: warning }
         annotations:
           summary: >-
-            A sync takes {{ $value | humanizeDuration }} at {{ $labels.instance }}, and delays all its requests.
+            The average sync takes {{ $value | humanizeDuration }} at {{ $labels.instance }}, and delays all its requests.
+            If its peers are much faster, it is not ready, and holds up rolling updates.
             Check the load and the I/O limits of the volume, or move the replica to a faster one.
 
       - alert: ChinwagDiskHangs
@@ -79,8 +87,8 @@ groups:
             Start it, or open the UDP ports between them. If it is gone for good, see "Lost member".
 
       # The peer lacks more updates than have arrived in two minutes, so it is at least that far behind, whatever the
-      # load. A lag that clearly shrinks is a catch-up. Only ready members count, because the others do not know what
-      # their peers hold. A read replica exports no `chinwag_peer_value_differs`.
+      # load. A lag that clearly shrinks is a catch-up. Only ready and slow members count, because the others do not
+      # know what their peers hold. A read replica exports no `chinwag_peer_value_differs`.
       - alert: ChinwagReplicationLags
         expr: >-
           chinwag_replication_lag_updates > 0.9 * chinwag_replication_lag_updates offset 5m
@@ -88,7 +96,7 @@ groups:
             sum without (origin) (chinwag_updates_held) - sum without (origin) (chinwag_updates_held offset 2m)
           and chinwag_peer_silent_seconds == 0
           and chinwag_peer_value_differs
-          and ignoring (peer, state) chinwag_replica_state{state="ready"} == 1
+          and ignoring (peer, state) chinwag_replica_state{state=~"ready|slow"} == 1
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -101,7 +109,7 @@ groups:
       - alert: ChinwagQueriesBlocked
         expr: >-
           chinwag_query_held_back_oldest_seconds > 10
-          and ignoring (state) chinwag_replica_state{state="ready"} == 1
+          and ignoring (state) chinwag_replica_state{state=~"ready|slow"} == 1
         for: 2m
         labels: { severity: warning }
         annotations:

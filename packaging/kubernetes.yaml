@@ -25,7 +25,8 @@ metadata:
   labels: { app: chinwag }
 spec:
   clusterIP: None
-  # A replica is not ready before it has heard from its peers, and they find it by this name.
+  # A replica is not ready before it has heard from its peers, and they find it by this name. They must also reach a
+  # slow member, which is not ready either.
   publishNotReadyAddresses: true
   selector: { app: chinwag }
   ports:
@@ -43,7 +44,8 @@ spec:
   replicas: 3
   # Start all pods at once, because one with an empty volume needs the others.
   podManagementPolicy: Parallel
-  updateStrategy: { type: RollingUpdate }
+  # Without the partition, a pod that you delete during a stuck update could return with the old template.
+  updateStrategy: { type: RollingUpdate, rollingUpdate: { partition: 0 } }
   selector:
     matchLabels: { app: chinwag }
   template:
