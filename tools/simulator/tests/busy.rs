@@ -189,6 +189,18 @@ fn slow_member_is_ready_once_recovered_or_alone() {
 }
 
 #[test]
+fn updates_of_a_very_slow_member_stay_reachable() {
+    let cluster = Bank::connected(100_000, 1);
+    set_sync_times(&cluster, [3_500, 0, 0]);
+    slow_members_during(&cluster, 8);
+
+    for _ in 0..10 {
+        slow_members_during(&cluster, 1);
+        assert_eq!(cluster.host(1).status().unreachable, []);
+    }
+}
+
+#[test]
 fn catch_up_waits_for_no_slow_member() {
     let cluster = Bank::connected(100_000, 1);
     let (mut session, mut socket) = bound_session(&cluster);

@@ -134,10 +134,10 @@ impl Host {
 
         let replica_ts = self.cx.machine.durable().replica_ts();
         let first_ts = self.slowness.first_ts.get_or_insert_with(|| replica_ts.clone());
-        let sync_time = sync_times.recurring();
+        let sync_time = sync_times.expected();
         if slow_for >= STALL_MAX && self.peers.are_much_faster(now, sync_time, first_ts) {
             // `now` is the time before this commit's sync.
-            self.slowness.until = now + sync_time + SLOW_HELD_FOR;
+            self.slowness.until = now.max(sync_times.last_slow_at()) + SLOW_HELD_FOR;
         }
     }
 

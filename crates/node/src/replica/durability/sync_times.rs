@@ -52,8 +52,7 @@ impl SyncTimes {
             return;
         }
 
-        // A single sync says little about the next ones, however long it has taken.
-        self.slow_for += took.min(STALL_MAX / 2);
+        self.slow_for += took;
         self.last_slow_at = now;
         if let Some(ms) = self.slow_sync_ms(now)
             && now >= self.warn_from
@@ -80,9 +79,9 @@ impl SyncTimes {
         if now < self.last_slow_at + REPORTED_FOR { self.slow_for } else { Duration::ZERO }
     }
 
-    /// Returns the time that more than one of the last syncs has taken.
-    pub fn recurring(&self) -> Duration {
-        self.recurring
+    /// Returns when the last slow sync has ended.
+    pub fn last_slow_at(&self) -> Duration {
+        self.last_slow_at
     }
 
     /// Returns the time to allow for the next sync.

@@ -47,7 +47,7 @@ const UNANSWERED_MIN: u32 = 4;
 
 /// After this time without a reply, requests no longer wait for the updates of an overdue peer. It is shorter
 /// than [`LOST_AFTER`], because clients are waiting, and a mistake costs each of them only one error.
-const AWAITED_FOR: Duration = Duration::from_secs(3);
+pub(super) const AWAITED_FOR: Duration = Duration::from_secs(3);
 
 /// The contact with one peer.
 #[derive(Debug)]

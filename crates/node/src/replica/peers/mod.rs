@@ -28,7 +28,7 @@ pub use pulls::{PULL_INTERVAL, PULLS_MAX};
 pub use replication::{QUIET_GOSSIP_INTERVAL, SILENT_AFTER, WINDOW_BYTES_MIN};
 
 use super::{
-    DropReason, Envelope, HostConfig, HostError, HostParts, Observer, SLOW_SYNC,
+    DropReason, Envelope, HostConfig, HostError, HostParts, Observer, SLOW_SYNC, STALL_MAX,
     durability::outbox::Outbox,
     health::{CATCH_UP_PATIENCE, Progress},
     membership::{commands, startup::Lifecycle},
@@ -51,7 +51,7 @@ use chinwag_proto::{
 };
 use history::History;
 use identity::{IdentityCheck, IdentityClaim, PeerIdentity};
-use liveness::Liveness;
+use liveness::{AWAITED_FOR, Liveness};
 use pulls::{PullReasons, Pulls};
 use replication::Replication;
 use sources::Sources;
@@ -81,6 +81,9 @@ const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
 
 /// A disk is *much slower* than another one if its syncs take more than this many times as long.
 const MUCH_SLOWER: u32 = 4;
+
+/// The reply to a heartbeat can wait for this many syncs of the peer: the one in progress, and its own.
+const SYNCS_PER_REPLY: u32 = 2;
 
 /// The peers of a replica.
 #[derive(Debug)]
@@ -682,12 +685,12 @@ impl Peers {
     /// Returns the origins from which this replica cannot get any records beyond `replica_ts`. An origin is
     /// unreachable if it does not answer, and no responsive peer hears it or has more of its records.
     pub fn unreachable(&self, now: Duration, replica_ts: &Timestamp) -> Vec<ReplicaId> {
-        let awaited = || self.active().filter(|peer| peer.liveness.is_awaited(now));
+        let awaited = || self.active().filter(|peer| peer.is_awaited(now));
         let may_forward = |peer: &Peer, origin| {
             peer.last_record_of(origin).is_none_or(|count| count > replica_ts.get(origin))
         };
 
-        let silent = self.active().filter(|peer| !peer.liveness.is_awaited(now));
+        let silent = self.active().filter(|peer| !peer.is_awaited(now));
         let mut origins: Vec<_> = silent.map(|peer| peer.id).collect();
         origins.retain(|origin| !awaited().any(|peer| may_forward(peer, *origin)));
 
@@ -1172,6 +1175,17 @@ impl Peer {
 
     fn name(&self) -> MemberName {
         MemberName { id: self.id, generation: self.generation }
+    }
+
+    /// Returns whether requests should still wait for updates from the peer.
+    fn is_awaited(&self, now: Duration) -> bool {
+        // Clients that leave a slow member must not lose their sessions because its replies are late. One
+        // whose disk hangs has reported no slow sync, and gets no extra time.
+        let mut allowance = Duration::ZERO;
+        if self.link.has_slow_disk {
+            allowance = self.sync_time.min(STALL_MAX) * SYNCS_PER_REPLY;
+        }
+        self.liveness.is_awaited(now) || now < self.liveness.replied_at() + AWAITED_FOR + allowance
     }
 
     /// Returns whether the peer has left gossip or several pulls unanswered.
