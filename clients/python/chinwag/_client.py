@@ -267,8 +267,9 @@ class AsyncClient(AsyncWrites):
     ) -> AsyncLock:
         """Waits in the queue of the lock `key`. The lock expires `ttl` seconds after a crash of its holder.
 
-        After `wait`, this raises `LockHeld`, or `Unavailable` without a quorum. Another thread calls
-        `on_lost` if the lease is lost before its release.
+        `wait` limits the time in the queue, and each request has the client's timeout. So `wait=0` takes a
+        free lock even from slow servers. After `wait`, this raises `LockHeld`, or `Unavailable` without a
+        quorum. Another thread calls `on_lost` if the lease is lost before its release.
         """
         return AsyncLock(self._session, self._transport, key, ttl, wait, on_lost)
 

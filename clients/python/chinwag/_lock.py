@@ -26,8 +26,8 @@ from ._types import Receipt, checked, decode_values, seconds, to_json, ttl_ms
 from ._update import Update
 from ._writes import UNSET, AsyncWrites, operation
 
-#: Seconds that a request gets even if the wait or the lease ends earlier.
-_REQUEST_TIMEOUT_MIN = 2.0
+#: Seconds that a release gets even if the time to live is shorter.
+_RELEASE_TIMEOUT_MIN = 2.0
 
 #: A waiter's pause doubles with each failure in a row, up to this number of seconds.
 _BACKOFF_MAX = 1.0
@@ -70,7 +70,8 @@ class AsyncLock(AsyncWrites):
         #: server first, because that one most recently reached a quorum.
         self._renewer = session
 
-        self._holder_ttl, self._holder_ttl_ms = ttl, ttl_ms(ttl)
+        ttl_ms(ttl)  # Refuse an invalid value before anything is sent.
+        self._holder_ttl = ttl
         #: The time to live of the last confirmed request. A waiter's is capped, so the first renewal as the
         #: holder raises it to the full value.
         self._ttl = min(ttl, _WAITER_TTL_MAX)
@@ -180,7 +181,7 @@ class AsyncLock(AsyncWrites):
 
             # Leave the queue in the background. If that fails, the place expires by itself. We wait for the
             # result only after `LockHeld`, which shows that the cluster is answering.
-            leaving = Job(lambda: self._leave(sockets(), _REQUEST_TIMEOUT_MIN))
+            leaving = Job(lambda: self._leave(sockets(), _WAITER_TTL_MAX))
             leaving.start()
             if isinstance(error, LockHeld):
                 await requests.transport.wait(leaving.done)
@@ -208,21 +209,25 @@ class AsyncLock(AsyncWrites):
             self._backoff = min(2 * self._backoff, _BACKOFF_MAX)
 
     async def _join_and_wait(self, requests: Requests, end: float) -> bool:
-        """Returns `True` when this object is first in the queue, and `False` if it has lost its place."""
+        """Returns `True` when this object is first in the queue, and `False` if it has lost its place.
+
+        `end` shortens no request, so a caller that does not wait still gets a free lock from slow servers.
+        """
         renew_at = -math.inf
         has_refreshed = False
 
         with closing(_QueueWatch(requests, self.key)) as watch:
             while True:
-                timeout = max(min(end - monotonic(), self._ttl), _REQUEST_TIMEOUT_MIN)
                 if (now := monotonic()) >= renew_at:
-                    joined = await self._lock(requests, None, timeout)
+                    joined = await self._lock(requests, None, self._ttl)
                     fence: Any = joined.outcome["lock"]["fence"] if joined.outcome else joined.position
                     self.fence = int(fence)
                     self._sent_at, renew_at = now, now + self._ttl / 3
 
                 # Read the queue, because an event of the watch can be older than our last renewal.
-                queue = await self._queue(requests, timeout)
+                queue = await self._queue(requests)
+                if queue and queue[0] != self.holder and monotonic() >= end:
+                    raise LockHeld("lock_held", f"{queue[0]} holds the lock {self.key!r}: wait longer")
                 if self.holder not in queue or self._remaining() <= 0:
                     return False
                 self._backoff = PAUSE
@@ -230,17 +235,15 @@ class AsyncLock(AsyncWrites):
                 if queue[0] == self.holder:
                     if self._remaining() >= self._ttl / 2 or has_refreshed:
                         is_certain = bool(joined.outcome) or self._copies == 1
-                        return is_certain or await self._confirm_fence(requests, timeout)
+                        return is_certain or await self._confirm_fence(requests)
 
                     # The confirmation was late, so the lease could end before its first renewal.
                     has_refreshed = True
                     continue
 
-                if monotonic() >= end:
-                    raise LockHeld("lock_held", f"{queue[0]} holds the lock {self.key!r}: wait longer")
                 await watch.wait(queue.index(self.holder), min(renew_at, end))
 
-    async def _confirm_fence(self, requests: Requests, timeout: float) -> bool:
+    async def _confirm_fence(self, requests: Requests) -> bool:
         """Verifies a fencing token that was taken from an update's position, and leaves the queue if it is
         wrong.
 
@@ -251,10 +254,10 @@ class AsyncLock(AsyncWrites):
         """
         sent_at = monotonic()
         try:
-            await self._lock(requests, str(self.fence), timeout)
+            await self._lock(requests, str(self.fence), self._ttl)
         except Declined:
             with suppress(Declined):
-                await self._leave(requests.transport, timeout)
+                await self._leave(requests.transport, math.inf)
             return False
 
         self._sent_at = sent_at
@@ -284,7 +287,7 @@ class AsyncLock(AsyncWrites):
 
             sent_at = monotonic()
             try:
-                await self._lock(requests, str(self.fence), self._remaining())
+                await self._lock(requests, str(self.fence), self._holder_ttl, self._remaining())
                 if not self.lost:
                     self._sent_at, self._ttl = sent_at, self._holder_ttl
             except Error as error:
@@ -296,7 +299,7 @@ class AsyncLock(AsyncWrites):
         was_lost |= self._session.loss is not None
         try:
             # Unlock in the holder's session, so that the next holder sees this one's writes.
-            await self._leave(sockets(), max(self._remaining(), _REQUEST_TIMEOUT_MIN))
+            await self._leave(sockets(), max(self._holder_ttl, _RELEASE_TIMEOUT_MIN))
         except Error as error:
             if not was_lost and not isinstance(error, Declined):
                 message = f"the release of the lock {self.key!r} is not confirmed, so the next holder"
@@ -307,10 +310,11 @@ class AsyncLock(AsyncWrites):
         if was_lost:
             raise self._loss()
 
-    async def _lock(self, requests: Requests, fence: str | None, timeout: float) -> Receipt:
+    async def _lock(
+        self, requests: Requests, fence: str | None, ttl: float, timeout: float = math.inf
+    ) -> Receipt:
         """Joins the queue or renews a waiter's place. With a `fence`, it renews the holder's lease."""
-        lasts_ms = ttl_ms(self._ttl) if fence is None else self._holder_ttl_ms
-        body = to_json({"lock": {**self._place, "ttl_ms": lasts_ms, "fence": fence}})
+        body = to_json({"lock": {**self._place, "ttl_ms": ttl_ms(ttl), "fence": fence}})
         update = Update(requests, body, is_idempotent=True)
         try:
             return await update.apply(timeout)
@@ -322,8 +326,8 @@ class AsyncLock(AsyncWrites):
         update = Update(requests, to_json({"unlock": self._place}))
         return await update.apply(timeout, near=self._renewer, may_end=False)
 
-    async def _queue(self, requests: Requests, timeout: float = math.inf) -> list[Any]:
-        reply = await requests.query(to_json({"lookup": self.key}), timeout=timeout)
+    async def _queue(self, requests: Requests) -> list[Any]:
+        reply = await requests.query(to_json({"lookup": self.key}))
         return decode_values(reply["answer"]["values"])
 
     def _remaining(self) -> float:

@@ -61,11 +61,11 @@ class Requests:
         #: The time at which the current call gives up, unless a server has come back by then.
         self._return_by = math.inf
 
-    async def query(self, body: bytes, fresh: bool = False, timeout: float = math.inf) -> Any:
+    async def query(self, body: bytes, fresh: bool = False) -> Any:
         headers = {"Chinwag-Fresh": "true"} if fresh else {}
         # We know no other query of another service.
         self._probe_query = self._probe_query or body
-        return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers), timeout)
+        return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers))
 
     async def replicas(self) -> Any:
         return await self.send_with_retries(lambda attempt: attempt.ask("replicas"))

@@ -19,7 +19,7 @@ import { sendUpdate } from "./update.js";
 const WAITER_TTL_MS_MAX = 10_000;
 /** A waiter's pause doubles with each failure in a row, up to this time. A random part is added. */
 const BACKOFF_MS_MAX = 1_000;
-/** How long a failed waiter tries to leave the queue before it throws. Its place expires in any case. */
+/** How long a waiter delays its error for leaving the queue, if the cluster may not be answering. */
 const LEAVE_WAIT_MS = 500;
 export class Lease {
     holder = `${globalThis.location?.host ?? `pid ${globalThis.process?.pid}`} ${randomName()}`;
@@ -90,8 +90,11 @@ export class Lease {
             if (!(error instanceof DeclinedError))
                 throw error;
             // The false condition can be one of the caller's, and not the guard.
-            if (conditions.length && (await this.#place({ purpose: "causal requests" })) === 0)
-                throw error;
+            if (conditions.length) {
+                const [first] = await this.#queue({ purpose: "causal requests" });
+                if (first?.text === this.holder)
+                    throw error;
+            }
             this.#lose();
             throw this.signal.reason;
         }
@@ -108,8 +111,10 @@ export class Lease {
             this.#session.throwIfLost();
         }
         catch (error) {
-            const leaving = this.#unlock({ purpose: "queues of locks", timeoutMs: CONSENSUS_TIMEOUT_MS });
-            await within(LEAVE_WAIT_MS, leaving).catch(() => { });
+            // The place can be the first by now, so give it up. If that fails, it expires by itself.
+            const timeoutMs = Math.min(WAITER_TTL_MS_MAX, this.#session.timeoutMs);
+            const leaving = this.#unlock({ purpose: "queues of locks", timeoutMs });
+            await within(error instanceof LockHeldError ? timeoutMs : LEAVE_WAIT_MS, leaving).catch(() => { });
             throw error;
         }
         // In their own session, renewals do not depend on writes that only an isolated replica has.
@@ -126,8 +131,11 @@ export class Lease {
         try {
             while (true) {
                 try {
-                    if (await this.#tryToAcquire(deadline, signal))
+                    const state = await this.#tryToAcquire(signal);
+                    if (state === "held")
                         return;
+                    if (state === "expired")
+                        throw new UnavailableError("timeout", "the lease ended before the reply");
                     backoffMs = RETRY_PAUSE_MS;
                 }
                 catch (error) {
@@ -152,30 +160,32 @@ export class Lease {
             events.close();
         }
     }
-    /** Joins the queue or keeps the place in it, and returns whether this object now holds the lock. */
-    async #tryToAcquire(deadline, signal) {
-        const options = () => ({
-            purpose: "queues of locks",
-            timeoutMs: this.#consensusTimeoutMs(deadline - now()),
-            signal,
-        });
+    /**
+     * Joins the queue or keeps the place in it. The result is `taken` if another client is first, and `expired`
+     * if this one must join again.
+     *
+     * The caller's wait shortens no request, so even a wait of 0 gets a free lock from slow servers.
+     */
+    async #tryToAcquire(signal) {
+        const options = { purpose: "queues of locks", signal };
         if (now() >= this.#renewalAt())
-            await this.#join(options());
-        const place = await this.#place(options());
+            await this.#join(options);
+        const queue = await this.#queue(options);
+        const place = queue.findIndex((value) => value.text === this.holder);
         if (place > 0)
-            return false;
+            return "taken";
         if (place === 0) {
             if (this.#remainingMs() < this.#ttlMs / 2 && !this.#wasConfirmedLate) {
                 // The lease could end before its first renewal, so renew it before the caller relies on it.
                 this.#wasConfirmedLate = true;
-                return this.#tryToAcquire(deadline, signal);
+                return this.#tryToAcquire(signal);
             }
-            const hasFence = this.#isFenceCertain || (await this.#confirmFence(options()));
+            const hasFence = this.#isFenceCertain || (await this.#confirmFence(options));
             if (hasFence && this.#remainingMs() > 0)
-                return true;
+                return "held";
         }
         this.#sentAt = -Infinity;
-        return false;
+        return place < 0 && queue.length > 0 ? "taken" : "expired";
     }
     /** Throws unless a waiter should try again after this error. */
     #throwIfFinal(error, deadline) {
@@ -246,7 +256,7 @@ export class Lease {
         const wasLost = this.lost;
         this.#end.abort(new LockLostError("lock_lost", `${this.#name} was released: take it again`));
         try {
-            await this.#unlock({ purpose: "leases", timeoutMs: this.#consensusTimeoutMs(this.#remainingMs()) });
+            await this.#unlock({ purpose: "leases", timeoutMs: this.#releaseTimeoutMs() });
         }
         catch (error) {
             if (wasLost || error instanceof DeclinedError)
@@ -270,15 +280,14 @@ export class Lease {
         const server = this.#renewer.chooseServer();
         return sendUpdate(this.#session.latest(), body, { purpose, timeoutMs, server, keepsSession: true });
     }
-    /** Returns the index of this holder in the queue, or -1. */
-    async #place(options) {
+    async #queue(options) {
         const query = { lookup: this.#key };
         const { answer } = await sendQuery(this.#session, query, options);
-        return answer.values.findIndex((value) => value.text === this.holder);
+        return answer.values;
     }
-    /** Returns a timeout that allows a consensus round, even if the wait or the lease ends earlier. */
-    #consensusTimeoutMs(remainingMs) {
-        return Math.min(Math.max(remainingMs, CONSENSUS_TIMEOUT_MS), this.#session.timeoutMs);
+    /** Returns a timeout that allows a consensus round, even if the time to live is shorter. */
+    #releaseTimeoutMs() {
+        return Math.min(Math.max(this.#holderTtlMs, CONSENSUS_TIMEOUT_MS), this.#session.timeoutMs);
     }
     #remainingMs() {
         return this.#sentAt + this.#ttlMs - now();

@@ -174,7 +174,10 @@ export type PutOptions = ExpiryOptions & {
 export type LockOptions = {
     /** The time after a crash of the holder at which the lock expires. The default is 10,000. */
     ttlMs?: number;
-    /** The longest wait for the lock. By default, there is no limit. */
+    /**
+     * The longest time in the queue. By default, there is no limit. Each request has the client's timeout, so 0
+     * takes a free lock even from slow servers.
+     */
     waitMs?: number;
     /** Ends the wait for the lock. */
     signal?: AbortSignal;

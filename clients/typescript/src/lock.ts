@@ -33,7 +33,7 @@ const WAITER_TTL_MS_MAX = 10_000;
 /** A waiter's pause doubles with each failure in a row, up to this time. A random part is added. */
 const BACKOFF_MS_MAX = 1_000;
 
-/** How long a failed waiter tries to leave the queue before it throws. Its place expires in any case. */
+/** How long a waiter delays its error for leaving the queue, if the cluster may not be answering. */
 const LEAVE_WAIT_MS = 500;
 
 type LockOutcome = { lock?: { fence: string } } | undefined;
@@ -54,7 +54,6 @@ export class Lease implements Lock {
    * depend on later writes that only an isolated replica has. The holder's guarded writes try its server
    * first, because that one most recently reached a quorum.
    */
-
   #renewer: Session;
   /**
    * The time to live of the last confirmed request. A waiter's is capped, so the first renewal as the holder
@@ -113,7 +112,10 @@ export class Lease implements Lock {
     } catch (error) {
       if (!(error instanceof DeclinedError)) throw error;
       // The false condition can be one of the caller's, and not the guard.
-      if (conditions.length && (await this.#place({ purpose: "causal requests" })) === 0) throw error;
+      if (conditions.length) {
+        const [first] = await this.#queue({ purpose: "causal requests" });
+        if (first?.text === this.holder) throw error;
+      }
 
       this.#lose();
       throw this.signal.reason;
@@ -132,8 +134,10 @@ export class Lease implements Lock {
       await this.#waitForTurn(deadline, signal);
       this.#session.throwIfLost();
     } catch (error) {
-      const leaving = this.#unlock({ purpose: "queues of locks", timeoutMs: CONSENSUS_TIMEOUT_MS });
-      await within(LEAVE_WAIT_MS, leaving).catch(() => {});
+      // The place can be the first by now, so give it up. If that fails, it expires by itself.
+      const timeoutMs = Math.min(WAITER_TTL_MS_MAX, this.#session.timeoutMs);
+      const leaving = this.#unlock({ purpose: "queues of locks", timeoutMs });
+      await within(error instanceof LockHeldError ? timeoutMs : LEAVE_WAIT_MS, leaving).catch(() => {});
       throw error;
     }
 
@@ -153,7 +157,9 @@ export class Lease implements Lock {
     try {
       while (true) {
         try {
-          if (await this.#tryToAcquire(deadline, signal)) return;
+          const state = await this.#tryToAcquire(signal);
+          if (state === "held") return;
+          if (state === "expired") throw new UnavailableError("timeout", "the lease ended before the reply");
           backoffMs = RETRY_PAUSE_MS;
         } catch (error) {
           this.#throwIfFinal(error, deadline);
@@ -176,31 +182,33 @@ export class Lease implements Lock {
     }
   }
 
-  /** Joins the queue or keeps the place in it, and returns whether this object now holds the lock. */
-  async #tryToAcquire(deadline: number, signal?: AbortSignal): Promise<boolean> {
-    const options = (): CallOptions => ({
-      purpose: "queues of locks",
-      timeoutMs: this.#consensusTimeoutMs(deadline - now()),
-      signal,
-    });
+  /**
+   * Joins the queue or keeps the place in it. The result is `taken` if another client is first, and `expired`
+   * if this one must join again.
+   *
+   * The caller's wait shortens no request, so even a wait of 0 gets a free lock from slow servers.
+   */
+  async #tryToAcquire(signal?: AbortSignal): Promise<"held" | "taken" | "expired"> {
+    const options: CallOptions = { purpose: "queues of locks", signal };
 
-    if (now() >= this.#renewalAt()) await this.#join(options());
-    const place = await this.#place(options());
-    if (place > 0) return false;
+    if (now() >= this.#renewalAt()) await this.#join(options);
+    const queue = await this.#queue(options);
+    const place = queue.findIndex((value) => value.text === this.holder);
+    if (place > 0) return "taken";
 
     if (place === 0) {
       if (this.#remainingMs() < this.#ttlMs / 2 && !this.#wasConfirmedLate) {
         // The lease could end before its first renewal, so renew it before the caller relies on it.
         this.#wasConfirmedLate = true;
-        return this.#tryToAcquire(deadline, signal);
+        return this.#tryToAcquire(signal);
       }
 
-      const hasFence = this.#isFenceCertain || (await this.#confirmFence(options()));
-      if (hasFence && this.#remainingMs() > 0) return true;
+      const hasFence = this.#isFenceCertain || (await this.#confirmFence(options));
+      if (hasFence && this.#remainingMs() > 0) return "held";
     }
 
     this.#sentAt = -Infinity;
-    return false;
+    return place < 0 && queue.length > 0 ? "taken" : "expired";
   }
 
   /** Throws unless a waiter should try again after this error. */
@@ -273,7 +281,7 @@ export class Lease implements Lock {
     this.#end.abort(new LockLostError("lock_lost", `${this.#name} was released: take it again`));
 
     try {
-      await this.#unlock({ purpose: "leases", timeoutMs: this.#consensusTimeoutMs(this.#remainingMs()) });
+      await this.#unlock({ purpose: "leases", timeoutMs: this.#releaseTimeoutMs() });
     } catch (error) {
       if (wasLost || error instanceof DeclinedError) throw this.#lossError();
 
@@ -299,16 +307,15 @@ export class Lease implements Lock {
     return sendUpdate(this.#session.latest(), body, { purpose, timeoutMs, server, keepsSession: true });
   }
 
-  /** Returns the index of this holder in the queue, or -1. */
-  async #place(options: CallOptions): Promise<number> {
+  async #queue(options: CallOptions): Promise<RawValue[]> {
     const query = { lookup: this.#key };
     const { answer } = await sendQuery<{ values: RawValue[] }>(this.#session, query, options);
-    return answer.values.findIndex((value) => value.text === this.holder);
+    return answer.values;
   }
 
-  /** Returns a timeout that allows a consensus round, even if the wait or the lease ends earlier. */
-  #consensusTimeoutMs(remainingMs: number): number {
-    return Math.min(Math.max(remainingMs, CONSENSUS_TIMEOUT_MS), this.#session.timeoutMs);
+  /** Returns a timeout that allows a consensus round, even if the time to live is shorter. */
+  #releaseTimeoutMs(): number {
+    return Math.min(Math.max(this.#holderTtlMs, CONSENSUS_TIMEOUT_MS), this.#session.timeoutMs);
   }
 
   #remainingMs(): number {
