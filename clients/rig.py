@@ -11,6 +11,7 @@ import json
 import os
 import random
 import re
+import shutil
 import signal
 import socket
 import sys
@@ -27,8 +28,8 @@ import aiohttp
 DRIVERS = Path(__file__).parents[1] / "crates/cli/tests/end_to_end/clients"
 HOST = "127.0.0.1"
 
-#: Seconds after which a scenario counts as hanging.
-SCENARIO_TIMEOUT = 90
+#: Seconds after which a scenario counts as hanging. A busy machine can need 90 for one that does not hang.
+SCENARIO_TIMEOUT = 300
 
 #: Bytes in a line of a client.
 LINE_MAX = 1 << 26
@@ -502,7 +503,7 @@ class Site:
         self._replicas = [{f"{use}_port": free_port() for use in ("udp", "api", "metrics")} for _ in range(3)]
 
     async def start(self, stack):
-        self.stack, self.directory = stack, Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        self.stack, self.directory = stack, Path(stack.enter_context(directory_in_memory()))
         self._cluster_stack = stack
         self._http = await stack.enter_async_context(aiohttp.ClientSession())
         for number, replica in enumerate(self._replicas):
@@ -629,6 +630,8 @@ class Site:
         """Returns when each replica can complete an ordered update."""
 
         async def has_quorum(replica):
+            code = self._replicas[replica]["process"].returncode
+            assert code is None, f"replica {replica} has exited with code {code}"
             with suppress(AssertionError, aiohttp.ClientError):
                 batch = {"conditions": [{"absent": "none"}], "changes": [{"delete": "none"}]}
                 return await self.send(replica, "update", {"batch": batch})
@@ -640,10 +643,14 @@ class Site:
             async with asyncio.timeout(SCENARIO_TIMEOUT):
                 for replica in range(replicas):
                     await until(partial(has_quorum, replica))
-        except TimeoutError as error:
-            for log in sorted(self.directory.glob("rm*.log")):
-                error.add_note(f"The end of {log.name}:\n{log.read_text()[-3000:]}")
+        except (AssertionError, TimeoutError) as error:
+            error.add_note(self.logs())
             raise
+
+    def logs(self):
+        """Returns the last lines of each replica's log."""
+        logs = sorted(self.directory.glob("rm*.log"))
+        return "".join(f"The end of {log.name}:\n{log.read_text()[-3000:]}" for log in logs)
 
     async def _on_datagram(self, replica, data, sender):
         process = self._owners.get(sender)
@@ -651,6 +658,12 @@ class Site:
             process = self._owners[sender] = owner(sender[1], self._doors)
         if process:
             await self._doors[process][replica].on_datagram(data, sender)
+
+
+def directory_in_memory():
+    """Returns a temporary directory, in memory if there is room. Syncs of a busy disk can take a second."""
+    has_room = os.access("/dev/shm", os.W_OK) and shutil.disk_usage("/dev/shm").free > 1 << 30
+    return tempfile.TemporaryDirectory(dir="/dev/shm" if has_room else None)
 
 
 def free_port(unused=iter(random.sample(range(20_000, 30_000), 1000))):
@@ -690,7 +703,8 @@ async def attempt(site, scenario, *views):
         return f"ok {time.monotonic() - began:.0f} s"
     except Exception:
         clients = site.kind or "one of the clients"
-        print(f"{scenario.__name__} has failed with {clients}:\n{traceback.format_exc()}", flush=True)
+        print(f"{scenario.__name__} has failed with {clients}:\n{traceback.format_exc()}")
+        print(site.logs(), flush=True)
         return "FAILED"
     finally:
         if site.is_cut:

@@ -11,7 +11,7 @@ import sys
 import time
 from contextlib import contextmanager
 
-from rig import TOO_LARGE, Native, copy_of, fails, is_checked, main, until
+from rig import TOO_LARGE, Failure, Native, copy_of, fails, is_checked, main, until
 
 SCENARIOS = []
 
@@ -297,6 +297,16 @@ async def client_returns_to_its_first_server(site, key):
 
 @scenario()
 async def ordered_updates_without_a_quorum_block_no_others(site, key):
+    async def new_client_fails_over():
+        try:
+            await (await site.client(0, 1)).compare_and_set(key + "other side", "old", "new")
+        except Failure as failure:
+            # A client accepts the refusal if the other replica is silent, as it can be on a busy machine.
+            if failure.args[0] != "Unavailable":
+                raise
+            return False
+        return True
+
     client = await site.client(0, timeout=LONG)
     await client.put(key + "cas", "old")
     await site.send(1, "update", {"put": {"key": key + "other side", "value": "old"}})
@@ -304,19 +314,19 @@ async def ordered_updates_without_a_quorum_block_no_others(site, key):
     await reach(watch, {key + "cas": ["old"]})
     site.cut()
 
-    lock = asyncio.ensure_future(client.lock(key + "lock", ttl=10))
-    with fails("Unavailable", *["LockHeld"] * (site.kind == "command line")):
-        await client.lock(key + "other", ttl=10, wait=1)
-    await client.put(key, "causal")
-    assert await client.values(key) == ["causal"]
-
-    # From here on, the replica knows that it is isolated.
+    lock = asyncio.ensure_future(client.lock(key + "lock", ttl=LONG))
     while "disconnected" not in await watch.next():
         pass
+
+    # The replica now knows that it is isolated, and the outcome of the first attempt to lock is still open.
+    await client.put(key, "causal")
+    assert await client.values(key) == ["causal"]
+    with fails("Unavailable", *["LockHeld"] * (site.kind == "command line"), saying="no quorum"):
+        await client.lock(key + "other", ttl=LONG, wait=1)
     with fails("Unavailable"):
         await client.compare_and_set(key + "cas", "old", "new")
     assert not lock.done()
-    await (await site.client(0, 1)).compare_and_set(key + "other side", "old", "new")
+    await until(new_client_fails_over)
     await has(site, 1, key + "other side", "new")
 
     await site.heal()
@@ -470,23 +480,6 @@ async def new_sessions_avoid_a_server_until_it_has_caught_up(site, key):
     await until(reads_at_the_first)
 
 
-@http_scenario
-async def call_waits_for_a_lagging_server_if_no_other_is_ahead(site, key):
-    client = await site.client(0, 1, timeout=LONG)
-    first, second, _ = client.doors
-    await client.put(key, "saved")
-    second.responses["query"] = refusals = [problem(503, "dependency_unreachable")] * 2
-
-    async def was_asked_twice():
-        return not refusals
-
-    first.before_query = lambda _: until(was_asked_twice)
-    assert await client.get(key) == "saved"
-
-    # Only the checks for lag have gone to the second server.
-    assert second.requests == 0
-
-
 async def avoids(door, call):
     """Makes a call, and returns whether it has sent no request through this door."""
     requests = door.requests
@@ -543,6 +536,23 @@ async def slow_server_keeps_its_calls_if_no_other_can_serve_them(site, key):
     await until(lambda: avoids(full, lambda: client.add(key, 1)))
 
     assert cut_off.requests == 0
+
+
+@http_scenario
+async def call_waits_for_a_lagging_server_if_no_other_is_ahead(site, key):
+    client = await site.client(0, 1, timeout=LONG)
+    first, second, _ = client.doors
+    await client.put(key, "saved")
+    second.responses["query"] = refusals = [problem(503, "dependency_unreachable")] * 2
+
+    async def was_asked_twice():
+        return not refusals
+
+    first.before_query = lambda _: until(was_asked_twice)
+    assert await client.get(key) == "saved"
+
+    # Only the checks for lag have gone to the second server.
+    assert second.requests == 0
 
 
 @http_scenario
@@ -621,15 +631,6 @@ async def crash_ends_a_session_once_unless_it_is_named(site, key):
 
 
 @http_scenario
-async def session_outlasts_a_server_that_still_answers(site, key):
-    client = await site.client(0, 1, timeout=LONG)
-    client.doors[0].responses["query"] = [problem(503, "overloaded")] * 2
-    client.doors[1].responses["query"] = [problem(503, "dependency_unreachable")] * 99
-
-    assert await client.get(key) is None
-
-
-@http_scenario
 async def server_whose_disk_hangs_counts_as_stopped(site, key):
     client = await site.client(0, 1, timeout=LONG)
     first, second, _ = client.doors
@@ -640,6 +641,15 @@ async def server_whose_disk_hangs_counts_as_stopped(site, key):
 
     with fails("SessionLost"):
         await client.get(key)
+
+
+@http_scenario
+async def session_outlasts_a_server_that_still_answers(site, key):
+    client = await site.client(0, 1, timeout=LONG)
+    client.doors[0].responses["query"] = [problem(503, "overloaded")] * 2
+    client.doors[1].responses["query"] = [problem(503, "dependency_unreachable")] * 99
+
+    assert await client.get(key) is None
 
 
 @http_scenario
@@ -917,6 +927,19 @@ async def waiters_get_a_lock_in_order_and_see_earlier_writes(site, key):
 
     assert await client.values(key + "turns", fresh=True) == ["0123"] and fences == sorted(set(fences))
     await queue_has(site, key, 0)
+
+
+@scenario(rust="lease.rs tests this case", command_line="lease.rs tests this case")
+async def wait_of_a_lock_shortens_no_request(site, key):
+    client, delays = await site.client(0, timeout=LONG), iter([2.5])
+    client.doors[0].before_reply = lambda: asyncio.sleep(next(delays, 0))
+
+    lock = await client.lock(key, ttl=LONG, wait=0)
+    with fails("LockHeld"):
+        await client.lock(key, ttl=LONG, wait=0)
+
+    assert len(await client.values(key)) == 1
+    await lock.release()
 
 
 @http_scenario

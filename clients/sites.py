@@ -100,7 +100,7 @@ class Sites(Site):
 
     async def start_again(self, site):
         _, command, options = self._servers[site]
-        await self.spawn(self._links[site], *command, **options)
+        self._replicas[site]["process"] = await self.spawn(self._links[site], *command, **options)
         await self.heal()
 
 
