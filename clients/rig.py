@@ -632,11 +632,13 @@ class Site:
         async def has_quorum(replica):
             code = self._replicas[replica]["process"].returncode
             assert code is None, f"replica {replica} has exited with code {code}"
-            with suppress(AssertionError, aiohttp.ClientError):
-                batch = {"conditions": [{"absent": "none"}], "changes": [{"delete": "none"}]}
+            batch = {"conditions": [{"absent": "none"}], "changes": [{"delete": "none"}]}
+            try:
                 return await self.send(replica, "update", {"batch": batch})
+            except (AssertionError, aiohttp.ClientError) as error:
+                failures.append(f"replica {replica}: {error!r}")
 
-        self.is_cut = False
+        failures, self.is_cut = [], False
         for door in itertools.chain(*self._links):
             door.state = "open"
         try:
@@ -644,7 +646,7 @@ class Site:
                 for replica in range(replicas):
                     await until(partial(has_quorum, replica))
         except (AssertionError, TimeoutError) as error:
-            error.add_note(self.logs())
+            error.add_note(f"The last of {len(failures)} failures: {failures[-1:]}\n{self.logs()}")
             raise
 
     def logs(self):
