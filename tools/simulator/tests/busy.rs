@@ -189,6 +189,14 @@ fn slow_member_is_ready_once_recovered_or_alone() {
 }
 
 #[test]
+fn member_is_slow_right_after_a_hang() {
+    let cluster = Bank::connected(100_000, 1);
+    set_sync_times(&cluster, [0, 6_000, 0]);
+
+    assert_eq!(slow_members_during(&cluster, 7), [1]);
+}
+
+#[test]
 fn updates_of_a_very_slow_member_stay_reachable() {
     let cluster = Bank::connected(100_000, 1);
     set_sync_times(&cluster, [3_500, 0, 0]);

@@ -34,6 +34,8 @@ pub(super) struct Slowness {
     first_ts: Option<Timestamp>,
     /// Until this time, the member asks clients to avoid it.
     until: Duration,
+    /// Whether the disk has just hung, and no peer is known to have the same problem.
+    is_suspected: bool,
 }
 
 impl Host {
@@ -129,6 +131,7 @@ impl Host {
         let slow_for = sync_times.slow_for(now);
         if slow_for.is_zero() {
             self.slowness.first_ts = None;
+            self.slowness.is_suspected = false;
             return;
         }
 
@@ -139,10 +142,15 @@ impl Host {
             // `now` is the time before this commit's sync.
             self.slowness.until = now.max(sync_times.last_slow_at()) + SLOW_HELD_FOR;
         }
+
+        // Our records need two more syncs to reach the peers and be confirmed. Clients that have left during
+        // the hang must not come back meanwhile.
+        self.slowness.is_suspected = sync_time >= STALL_MAX
+            && self.peers.are_much_faster(now, sync_time, &Timestamp::zero(0));
     }
 
     pub(super) fn is_slow(&self) -> bool {
-        self.cx.now < self.slowness.until
+        self.cx.now < self.slowness.until || self.slowness.is_suspected
     }
 
     /// Notes if the replica has just caught up. Each commit calls this.

@@ -82,6 +82,10 @@ const PROPOSAL_BACKLOG_BYTES_MAX: u64 = 1 << 20;
 /// A disk is *much slower* than another one if its syncs take more than this many times as long.
 const MUCH_SLOWER: u32 = 4;
 
+/// How long a peer's slow sync keeps it from counting as faster. After a stall of all disks, the first
+/// member to recover would otherwise make the others slow.
+const STALL_REMEMBERED_FOR: Duration = Duration::from_secs(3);
+
 /// The reply to a heartbeat can wait for this many syncs of the peer: the one in progress, and its own.
 const SYNCS_PER_REPLY: u32 = 2;
 
@@ -129,6 +133,9 @@ struct Peer {
     link: Link,
     /// How long the peer expects a sync of its disk to take.
     sync_time: Duration,
+    /// The longest `sync_time` of the last [`STALL_REMEMBERED_FOR`], and when the peer reported it.
+    longest_sync_time: Duration,
+    longest_sync_time_at: Duration,
     identity: PeerIdentity,
     history: History,
     liveness: Liveness,
@@ -518,7 +525,7 @@ impl Peers {
         peer.heard = Some((now, from));
         peer.early.take_if(|early| early.instance != arrival.instance);
         if let Some(flow) = &flow {
-            peer.sync_time = Duration::from_millis(flow.sync_ms.into());
+            peer.on_sync_time(now, Duration::from_millis(flow.sync_ms.into()));
         }
 
         let has_records = matches!(
@@ -764,7 +771,9 @@ impl Peers {
                 return false;
             }
 
-            if peer.replication.has_confirmed(stored) && peer.sync_time * MUCH_SLOWER < sync_time {
+            if peer.replication.has_confirmed(stored)
+                && peer.longest_sync_time * MUCH_SLOWER < sync_time
+            {
                 faster += 1;
             }
         }
@@ -1141,6 +1150,8 @@ impl Peer {
             overdue: Vec::new(),
             link: Link::default(),
             sync_time: Duration::ZERO,
+            longest_sync_time: Duration::ZERO,
+            longest_sync_time_at: Duration::ZERO,
             identity: PeerIdentity::default(),
             history: History::default(),
             liveness: Liveness::new(now),
@@ -1175,6 +1186,15 @@ impl Peer {
 
     fn name(&self) -> MemberName {
         MemberName { id: self.id, generation: self.generation }
+    }
+
+    fn on_sync_time(&mut self, now: Duration, time: Duration) {
+        self.sync_time = time;
+        if time >= self.longest_sync_time || now >= self.longest_sync_time_at + STALL_REMEMBERED_FOR
+        {
+            self.longest_sync_time = time;
+            self.longest_sync_time_at = now;
+        }
     }
 
     /// Returns whether requests should still wait for updates from the peer.
