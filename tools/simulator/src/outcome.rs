@@ -87,6 +87,7 @@ features! {
     ContextWrite: "writes whose context spared a value known to their user",
     GuardedWrite: "guarded writes that have taken effect",
     LateGuardedWrite: "guarded writes declined after their lease",
+    LeaderMove: "attempts to move the leader to its clients",
     Lock: "locks acquired",
     Renewal: "leases renewed",
     Release: "locks released",

@@ -10,6 +10,7 @@ mod client;
 mod end_to_end;
 mod isolation;
 mod large;
+mod leadership;
 mod leases;
 mod ordered;
 mod panics;

@@ -47,6 +47,9 @@ pub struct HostConfig {
     pub process_id: u16,
     /// How much the journal must grow before its size triggers a checkpoint, in bytes.
     pub checkpoint_bytes_min: usize,
+    /// After how many ordered updates of its own clients in a row a member takes over from a distant leader.
+    /// Only the simulator lowers it, because its runs are short.
+    pub lead_score: usize,
     /// Whether snapshots, backups and digests read the tables inline or on background threads.
     pub background: Background,
     /// How much memory a member uses to keep recent records for its read replicas, in bytes.
@@ -76,6 +79,7 @@ impl HostConfig {
             has_retention: false,
             process_id: 0,
             checkpoint_bytes_min: CHECKPOINT_BYTES_MIN,
+            lead_score: super::leadership::LEAD_SCORE,
             background: Background::Inline,
             recent_bytes_max: RECENT_BYTES_MAX,
             first_source: ReplicaId(0),

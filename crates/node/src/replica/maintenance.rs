@@ -4,9 +4,17 @@
 //! Each part of the host keeps its own schedule. This file calls the parts in order on each `Input::Tick`,
 //! and computes when the next call is due.
 
-use super::{Host, HostError, HostParts, Observer, membership::handover::Handover, role::Role};
-use crate::protocol::{ConsensusMessage, ErasedOp, ErasedService, Input as NodeInput};
-use chinwag_proto::{Event, Timer, node::ReplicaNode, storage::encoding};
+use super::{
+    Host, HostError, HostParts, Observer, SLOW_SYNC,
+    leadership::{Move, Situation},
+    membership::handover::Handover,
+    role::Role,
+};
+use crate::{
+    protocol::{ConsensusMessage, ErasedOp, ErasedService, Input as NodeInput},
+    wire::Readiness,
+};
+use chinwag_proto::{Event, Timer, node::ReplicaNode, ordered::Phase, storage::encoding};
 use std::time::Duration;
 
 /// How often the host checks whether a background task has finished.
@@ -33,6 +41,7 @@ impl Host {
         // pause, because its messages would claim that it still has all of its records.
         let is_paused = !self.lifecycle.accepts_updates(now) || self.installer.suspends_timers();
         self.end_linger(is_paused)?;
+        self.lead_if_busiest();
         self.fire_timers(is_paused)?;
         if now >= self.timers.clock_deadline() {
             self.measure_timeouts(is_paused)?;
@@ -68,6 +77,48 @@ impl Host {
             }
         }
         Ok(())
+    }
+
+    /// Works towards taking the lead, if most ordered updates come from the clients of this member.
+    fn lead_if_busiest(&mut self) {
+        let now = self.cx.now;
+        let node = self.cx.machine.node();
+        let state = self.cx.machine.state();
+        if state.consensus.phase != Phase::Follower || !self.leadership.is_busiest() {
+            return;
+        }
+
+        // The protocol ignores the leader timeout unless an update is ready to be ordered.
+        if node.stalled_requests(state).count() == state.consensus.requests.len() {
+            return;
+        }
+
+        let leader = state.durable.acceptor().view.leader;
+        let link = self.peers.link(leader);
+        let is_slow =
+            self.cx.journal.sync_times().slow_sync_ms(now).is_some() || link.own_delay >= SLOW_SYNC;
+        let is_behind = state.consensus.deferred_proposal.is_some() || self.cx.journal.is_behind();
+        let situation = Situation {
+            is_leader_distant: link.is_distant,
+            is_fit: self.readiness() == Readiness::Ready && !is_slow && !is_behind,
+            all_answered_since: self.peers.all_answered_since(leader),
+            longest_round_trip: self.peers.longest_round_trip(),
+        };
+
+        let next = self.leadership.decide(now, situation);
+        match next {
+            Move::Stay => {}
+            Move::AskPeers => {
+                let members: Vec<_> = node.membership.members().collect();
+                let replica_ts = state.durable.replica_ts();
+                self.peers.send_heartbeats(now, &members, replica_ts, &mut self.cx.outbox);
+            }
+            Move::TakeLead => {
+                self.timers.start_due(now, [Timer::Order]);
+                self.cx.observer.claimed_lead();
+            }
+        }
+        self.leadership.on_move(now, next);
     }
 
     /// Runs the protocol's expired timers, and postpones those that cannot run now.

@@ -13,7 +13,7 @@
 //! |---|---|---|
 //! | decode, authorize and route | `dispatch.rs` | `authorization.rs`, `peers/`, `durability/deferred.rs` |
 //! | admit or refuse | `requests.rs` | `admission/`, `clients.rs` |
-//! | run the protocol's handler | `step.rs` | `state_machine.rs`, `linger.rs` |
+//! | run the protocol's handler | `step.rs` | `state_machine.rs`, `linger.rs`, `leadership.rs` |
 //! | make durable, then reply | `durability/commit.rs` | `durability/`, `subscriptions/` |
 //!
 //! The other subjects are:
@@ -48,6 +48,7 @@ mod expiry;
 #[cfg(test)]
 pub(crate) mod fixtures;
 mod health;
+mod leadership;
 mod linger;
 mod maintenance;
 mod membership;
@@ -147,6 +148,7 @@ pub struct Host {
     /// this, because the return of one member would otherwise make all others unready.
     has_caught_up: bool,
     slowness: health::Slowness,
+    leadership: leadership::Leadership,
     /// The progress of a graceful shutdown, once one has been requested.
     handover: Option<Handover>,
     /// Set once the host has ended as planned.
@@ -297,6 +299,7 @@ impl Host {
             timers: Timers::new(config.node.id, config.gossip_interval),
             expiry: Expiry::default(),
             linger: None,
+            leadership: leadership::Leadership::new(config.lead_score),
             slowness: health::Slowness::default(),
             snapshots: Snapshots::new(config.background),
             subscribers: Subscribers::new(feed, machine.durable(), config.codec),

@@ -86,6 +86,10 @@ pub trait Observer: Any + Send {
         let _ = (peers, divergence);
     }
 
+    /// This member tries to take the lead from a distant leader, because most ordered updates come from its
+    /// own clients.
+    fn claimed_lead(&mut self) {}
+
     /// A query is blocked on missing dependencies.
     fn query_blocked(&mut self, id: RequestId) {
         let _ = id;
@@ -207,6 +211,11 @@ impl Observer for Observers {
     fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
         self.statistics.audited(peers, divergence);
         self.outside.audited(peers, divergence);
+    }
+
+    fn claimed_lead(&mut self) {
+        self.statistics.claimed_lead();
+        self.outside.claimed_lead();
     }
 
     fn query_blocked(&mut self, id: RequestId) {

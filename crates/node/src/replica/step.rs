@@ -57,6 +57,7 @@ impl Host {
 
         self.linger = linger.filter(|_| Linger::is_possible(self.cx.machine.state()));
         self.timers.on_step(now, self.cx.machine.state(), &mut fx);
+        self.leadership.on_step(now, self.cx.machine.state());
         self.send_dependencies(&fx);
         if let Role::Member(member) = &mut self.role {
             member.read_replicas.on_changes(&fx.journal);
@@ -118,16 +119,24 @@ impl Host {
     /// causal records on which they depend.
     fn send_dependencies(&mut self, fx: &Effects) {
         for (to, message) in &fx.sends {
-            if let (
-                &Destination::Replica(to),
-                Message::Consensus(ConsensusMessage::Propose(_) | ConsensusMessage::Forward(_)),
-            ) = (to, message)
-            {
-                // Only causal records count, because consensus brings the peer the earlier ordered updates.
-                let causal = self.cx.machine.durable().replica_ts().with(ReplicaId::SEQUENCER, 0);
-                if self.peers.has_unsent(to, &causal) {
-                    self.timers.start_due(self.cx.now, [Timer::Gossip { to }]);
+            let (&Destination::Replica(to), Message::Consensus(message)) = (to, message) else {
+                continue;
+            };
+            let needed = match message {
+                ConsensusMessage::Propose(proposal) => {
+                    proposal.records.first().map(|first| &first.update.prev)
                 }
+                ConsensusMessage::Forward(update) => Some(&update.prev),
+                _ => continue,
+            };
+
+            // Only causal records count, because consensus brings the peer the earlier ordered updates.
+            if let Some(needed) = needed {
+                self.peers.relay_once(to, &needed.with(ReplicaId::SEQUENCER, 0));
+            }
+            let causal = self.cx.machine.durable().replica_ts().with(ReplicaId::SEQUENCER, 0);
+            if self.peers.has_unsent(to, &causal) {
+                self.timers.start_due(self.cx.now, [Timer::Gossip { to }]);
             }
         }
     }

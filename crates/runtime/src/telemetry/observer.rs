@@ -261,6 +261,13 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         self.metrics.set_silent_peers(&self.names, self.me, membership, &[]);
     }
 
+    fn claimed_lead(&mut self) {
+        info!(
+            "{}: takes the lead, because most ordered updates come from its clients",
+            self.name()
+        );
+    }
+
     fn audited(&mut self, peers: &[ReplicaId], divergence: Option<&Divergence>) {
         let me = self.name();
         match divergence {

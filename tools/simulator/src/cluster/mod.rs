@@ -160,6 +160,7 @@ impl<C: Checker> Cluster<C> {
             ack_replicas,
             batch,
             fragment,
+            lead_score: plan.settings.lead_score as usize,
             bug,
             maintenance: plan.is_end_to_end().then_some(Maintenance {
                 audit_s: plan.settings.audit_s as u32,

@@ -109,6 +109,10 @@ impl Observer for MessageObserver {
         }
     }
 
+    fn claimed_lead(&mut self) {
+        self.0.lock().features.push(Feature::LeaderMove);
+    }
+
     fn audited(&mut self, peers: &[ReplicaId], _: Option<&Divergence>) {
         self.0.lock().compared.extend(peers);
     }
@@ -131,6 +135,8 @@ pub struct ClusterConfig {
     pub batch: u32,
     /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     pub fragment: usize,
+    /// See [`HostConfig::lead_score`]. If zero, that of a real server.
+    pub lead_score: usize,
     /// The seeded bug, if any.
     pub bug: Option<SimulatedBug>,
     /// The background work of members. It is `None` in ordinary runs, because their checker cannot
@@ -238,6 +244,9 @@ impl ClusterConfig {
             HostConfig::from_config(&self.config(id), service, (now ^ (now >> 16)) as u16);
         config.checkpoint_bytes_min = CHECKPOINT_BYTES;
         config.has_retention = self.maintenance.is_some();
+        if self.lead_score > 0 {
+            config.lead_score = self.lead_score;
+        }
         if self.fragment > 0 {
             config.codec = config.codec.with_records_max(self.fragment);
         }

@@ -113,6 +113,9 @@ settings! {
     delay_ms: 1..=10_000;
     /// The largest number of records in a fragment of gossip. If zero, as many as fit.
     fragment: 0..=64;
+    /// After how many ordered updates of its own clients a member takes over from a distant leader. If zero,
+    /// as many as in a real server, which few runs reach.
+    lead_score: 0..=64;
     /// The interval in seconds at which the members of an end-to-end run compare their values. If zero, they
     /// never do.
     audit_s: 0..=3_600;

@@ -96,7 +96,7 @@ impl Shrinker {
 
     /// Tries the simplest value of each setting, and then an earlier end of the faults.
     fn simplify_settings(&mut self) {
-        const SIMPLER: [(&str, u64); 19] = [
+        const SIMPLER: [(&str, u64); 20] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
@@ -107,6 +107,7 @@ impl Shrinker {
             ("copies", 1),
             ("batch", 0),
             ("fragment", 0),
+            ("lead_score", 0),
             ("ack_replicas", 1),
             ("subscribers", 0),
             ("holders", 0),

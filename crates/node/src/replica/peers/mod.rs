@@ -829,6 +829,19 @@ impl Peers {
         self.is_quorum_with(|peer| peer.liveness.may_vote(now))
     }
 
+    /// Returns the time since which every peer has replied, except those that `leader` does not hear either.
+    /// Returns zero if the remaining members are no quorum.
+    pub fn all_answered_since(&self, leader: ReplicaId) -> Duration {
+        let leader = &self.all[leader.index()];
+        let is_needed = |peer: &&Peer| leader.last_record_of(peer.id).is_none();
+        if !self.is_quorum_with(is_needed) {
+            return Duration::ZERO;
+        }
+
+        let replies = self.active().filter(is_needed).map(|peer| peer.liveness.replied_at());
+        replies.min().unwrap_or_default()
+    }
+
     /// Returns the peers that are worth waiting for while this replica hands over its records in a clean
     /// shutdown, which started at `began_at`.
     pub fn reachable_in_handover(
@@ -906,6 +919,11 @@ impl Peers {
     /// Returns whether this peer wants records among `replica_ts` that were not sent yet.
     pub fn has_unsent(&self, peer: ReplicaId, replica_ts: &Timestamp) -> bool {
         self.all[peer.index()].replication.has_unsent(replica_ts)
+    }
+
+    /// See [`Replication::relay_once`].
+    pub fn relay_once(&mut self, peer: ReplicaId, needed: &Timestamp) {
+        self.all[peer.index()].replication.relay_once(peer, needed);
     }
 
     /// See [`Replication::report_at`].

@@ -20,7 +20,7 @@ fn only_listed_origin_uses_an_api_without_tokens() {
     assert_eq!((listed.status, listed.header("access-control-allow-origin")), (200, APP));
     assert_eq!(
         listed.header("access-control-expose-headers"),
-        "chinwag-session,chinwag-service-version,chinwag-context,etag,retry-after"
+        "chinwag-session,chinwag-service-version,chinwag-context,etag,retry-after,chinwag-slow"
     );
     assert_eq!((other.status, other.header("access-control-allow-origin")), (403, ""));
     assert_eq!(

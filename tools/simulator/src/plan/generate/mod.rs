@@ -185,6 +185,7 @@ fn with_connections(mut plan: Plan) -> Plan {
         late: 0,
         corrupt: 0,
         outlier: 0,
+        lead_score: random_for(plan.seed, 0x1ead).pick(&[0, 1, 1, 2]),
         ..plan.settings
     };
 
