@@ -48,11 +48,23 @@ class ChinwagClient(Http):
     def get(self, key):
         return self.call("GET", f"/v1/kv/{key}")
 
+    def update(self, **operation):
+        return self.call("POST", "/v1/update", operation)
+
+    def ordered_write(self):
+        return self.update(compare_and_set={"key": os.urandom(8).hex(), "value": "1"})
+
+
+class EtcdClient(Http):
+    def ordered_write(self):
+        # The fields are in Base64, which 16 hexadecimal digits also are.
+        return self.call("POST", "/v3/kv/put", {"key": os.urandom(8).hex(), "value": "MQ=="})
+
 
 class Chinwag:
     """Replicas of the key-value store with a key ring. `places` has the site of each replica."""
 
-    def __init__(self, net, places=(0, 1, 2), control="cubic"):
+    def __init__(self, net, places=(0, 1, 2), control="cubic", gossip_ms=100):
         self.net, self.places, self.program = net, places, os.environ["CHINWAG"]
         addresses = [f"{address(site)}:{UDP_PORT + i}" for i, site in enumerate(places)]
         common = (f'cluster = "wan"\nservice = "kv"\nreplicas = {json.dumps(addresses)}\n'
@@ -64,13 +76,15 @@ class Chinwag:
         for i, file in enumerate(files):
             file.write_text(
                 f'{common}[replica]\nid = {i}\ndata_dir = "rm{i}"\n'
-                f'api = "{API_PORT + i}"\nhttp_listen = "{METRICS_PORT + i}"\n')
+                f'api = "{API_PORT + i}"\nhttp_listen = "{METRICS_PORT + i}"\ngossip_interval_ms = {gossip_ms}\n')
         net.start(places[0], self.program, "init", "--config", *files, stdout=subprocess.DEVNULL).wait()
-        for i, site in enumerate(places):
-            with open(directory / f"rm{i}.log", "w") as log:
-                net.start(site, self.program, "serve", "--config", f"rm{i}.toml", stderr=log)
+        self.members = [self.serve(i) for i in range(len(places))]
         for i in range(len(places)):
-            assert until(60, lambda: self._is_ready(i)), (directory / f"rm{i}.log").read_text()
+            assert until(60, lambda: self.is_ready(i)), (directory / f"rm{i}.log").read_text()
+
+    def serve(self, i):
+        with open(f"{self.net.dir}/rm{i}.log", "a") as log:
+            return self.net.start(self.places[i], self.program, "serve", "--config", f"rm{i}.toml", stderr=log)
 
     def add_read_replicas(self, sites):
         """Starts a read replica at each of these sites, and spreads them over the members."""
@@ -82,9 +96,9 @@ class Chinwag:
                            "--listen", f"{address(self.places[i])}:{UDP_PORT + i}", "--data-dir", f"read-replica{i}",
                            "--api", API_PORT + i, "--http", METRICS_PORT + i, stderr=subprocess.DEVNULL)
         for i in range(members, len(self.places)):
-            assert until(120, lambda: self._is_ready(i)), f"read replica {i} does not start"
+            assert until(120, lambda: self.is_ready(i)), f"read replica {i} does not start"
 
-    def _is_ready(self, i):
+    def is_ready(self, i):
         with contextlib.suppress(OSError):
             return Http(self.net, self.places[i], METRICS_PORT + i).call("GET", "/readyz")
 
@@ -122,13 +136,22 @@ class Etcd:
 
     def __init__(self, net):
         self.net = net
-        peers = [f"http://{address(i)}:{ETCD_PEER_PORT}" for i in range(3)]
-        own, heartbeat = f"http://127.0.0.1:{ETCD_PORT}", int(max(100, net.links[0][2].rtt_ms))
-        for i in range(3):
-            net.start(i, "etcd", "--listen-client-urls", own, "--advertise-client-urls", own, "--pre-vote",
-                      "--heartbeat-interval", heartbeat, "--election-timeout", 10 * heartbeat,
-                      *etcd_membership(peers, i), stderr=subprocess.DEVNULL)
+        self.members = [self.serve(i) for i in range(3)]
         assert until(90, self._first_leads, 0.5), "etcd does not start"
+
+    def serve(self, i):
+        peers = [f"http://{address(site)}:{ETCD_PEER_PORT}" for site in range(3)]
+        own, heartbeat = f"http://127.0.0.1:{ETCD_PORT}", int(max(100, self.net.links[0][2].rtt_ms))
+        return self.net.start(i, "etcd", "--listen-client-urls", own, "--advertise-client-urls", own, "--pre-vote",
+                              "--heartbeat-interval", heartbeat, "--election-timeout", 10 * heartbeat,
+                              *etcd_membership(peers, i), stderr=subprocess.DEVNULL)
+
+    def is_ready(self, i):
+        with contextlib.suppress(OSError):
+            return Http(self.net, i, ETCD_PORT).call("GET", "/health")
+
+    def client(self, i):
+        return EtcdClient(self.net, i, ETCD_PORT)
 
     def _first_leads(self):
         with contextlib.suppress(OSError, KeyError, ValueError):

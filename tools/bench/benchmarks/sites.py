@@ -8,13 +8,22 @@ from .network import SATELLITE, THREE_SITES, Network, now, until
 from .site_clusters import Chinwag, Etcd, figures_of
 from .table import Row
 
+# Round-trip times in milliseconds. Sites 0 and 1 are a quorum, and site 2 is far from both.
+ONE_FAR_SITE = {(0, 1): 10, (0, 2): 100, (1, 2): 100}
+ONE_VERY_FAR_SITE = {(0, 1): 20, (0, 2): 200, (1, 2): 200}
+
+
+def duration_ms(action):
+    """Returns the duration of an action. A failure counts as infinite."""
+    start = now()
+    return (now() - start) * 1e3 if action() else math.inf
+
 
 def median_ms(action, count=11):
-    """Returns the median duration of an action. A failure counts as infinite."""
+    """Returns the median duration of an action."""
     times = []
     for _ in range(count):
-        start = now()
-        times.append((now() - start) * 1e3 if action() else math.inf)
+        times.append(duration_ms(action))
         time.sleep(0.03)
     return statistics.median(times)
 
@@ -141,6 +150,82 @@ def ordered(options):
         yield Row(f"forced updates, three sites, {name}", rates[0], "per s", "etcd", rates[1])
 
 
+def random_arrivals(options):
+    """each site makes 10 forced updates and 20 causal ones per second, at random times"""
+    seconds = 20 * options.sample_ms // 1000
+    for rtts in ONE_FAR_SITE, THREE_SITES:
+        figures, traffic = {}, {}
+        for system in Chinwag, Etcd:
+            with Network(rtts, mbit=1000) as net:
+                cluster = system(net)
+                figures_of(cluster.requests(0, "forced", count=1))
+                sent, loads = net.total(), {}
+                for site in range(3):
+                    for work, rate in ("forced", 10), ("put", 20):
+                        loads[site, work] = cluster.requests(
+                            site, work, first=len(loads) + 1 << 32, rate=rate, count=rate * seconds, clients=16)
+                figures[system] = {name: figures_of(load) for name, load in loads.items()}
+                traffic[system] = (net.total() - sent) / sum(load["requests"] for load in figures[system].values())
+
+        links = "/".join(map(str, sorted(rtts.values()))) + " ms"
+        for site in range(3):
+            ours, theirs = figures[Chinwag][site, "forced"], figures[Etcd][site, "forced"]
+            name, limit = f"random forced updates, {links}, site {site}", None
+            if rtts is ONE_FAR_SITE and site == 2:
+                limit = 1.2
+            yield Row(f"{name}, median", ours["p50_ms"], "ms", "etcd", theirs["p50_ms"])
+            yield Row(f"{name}, 99th percentile", ours["p99_ms"], "ms", "etcd", theirs["p99_ms"], at_most=limit)
+        yield Row(f"sent per update of either kind, {links}", traffic[Chinwag], "B", "etcd", traffic[Etcd])
+
+
+def times_around_restart(system):
+    """Returns the median at site 0 before a rolling restart, the next 61 times, and the bytes sent for each."""
+    with Network(ONE_VERY_FAR_SITE, mbit=1000) as net:
+        cluster = system(net)
+        before = median_ms(cluster.client(0).ordered_write)
+
+        # Site 0 restarts last, and meanwhile its update fails over to the far site.
+        for restarted, substitute in (2, 0), (1, 0), (0, 2):
+            client = cluster.client(substitute)
+            cluster.members[restarted].terminate()
+            cluster.members[restarted].wait()
+            assert until(30, client.ordered_write), client.body
+            cluster.members[restarted] = cluster.serve(restarted)
+            assert until(60, lambda: cluster.is_ready(restarted)), f"member {restarted} does not restart"
+
+        client, sent = cluster.client(0), net.total()
+        times = [duration_ms(client.ordered_write) for _ in range(61)]
+        return before, times, (net.total() - sent) / len(times)
+
+
+def rolling_restart(_):
+    """forced updates at site 0, after a rolling restart has moved the leader to a site 200 ms away"""
+    before, times, sent = times_around_restart(Chinwag)
+    _, etcd_times, etcd_sent = times_around_restart(Etcd)
+    after = statistics.median(times[50:])
+    slow = sum(ms >= ONE_VERY_FAR_SITE[0, 2] for ms in times)
+    yield Row(f"slow forced updates after a restart, of {len(times)}", slow, "updates", at_most=50)
+    yield Row("forced update, 50 after a restart", after, "ms", "before it", before, at_most=1.5)
+    yield Row("forced update, 50 after a restart", after, "ms", "etcd", statistics.median(etcd_times[50:]))
+    yield Row("sent per forced update after a restart", sent, "B", "etcd", etcd_sent)
+
+
+def locks(_):
+    """the sites take turns to write and then take a lock, with round trips of 60 ms and gossip every 3 s"""
+    with Network(60, mbit=1000) as net:
+        cluster = Chinwag(net, gossip_ms=3000)
+        clients = [cluster.client(site) for site in range(3)]
+        assert clients[0].ordered_write(), clients[0].body
+
+        sent, times = net.total(), []
+        for n, client in enumerate(clients * 10):
+            assert client.put(f"written{n}", "1"), client.body
+            times.append(duration_ms(lambda: client.update(lock={"key": f"lock{n}", "holder": "h", "ttl_ms": 60_000})))
+            time.sleep(0.1)
+        yield Row("slowest of 30 locks, each after a write", max(times), "ms", at_most=200)
+        yield Row("sent per lock and write", (net.total() - sent) / len(times), "B")
+
+
 def many_replicas(_):
     """one of 16 replicas accepts 100 updates per second, so a message of gossip holds G = 10"""
     with Network(sites=1) as net:
@@ -176,4 +261,4 @@ def many_read_replicas(_):
 
 
 ALL = [request_times, without_token, large_data, large_data_with_loss, sustained, overhead, fairness, ordered,
-       many_replicas, many_read_replicas]
+       random_arrivals, rolling_restart, locks, many_replicas, many_read_replicas]

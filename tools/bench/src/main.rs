@@ -65,6 +65,8 @@ struct Load {
     /// The length of a value, or its maximum for `churn`.
     bytes: u64,
     clients: u64,
+    /// If not zero, this many requests a second arrive at random times, and the clients take turns.
+    rate: u64,
     /// Whether the clients of chinwag are clones, and so share one session.
     clones: bool,
     /// Whether the load prints `ready` after connecting, and begins when its input ends.
@@ -101,7 +103,7 @@ fn main() -> Result<()> {
     };
     let figures = serde_json::json!({
         "requests": times.len(), "per_second": times.len() as f64 / duration.as_secs_f64(),
-        "p50_ms": ms(500), "p999_ms": ms(999), "slowest_ms": ms(1000),
+        "p50_ms": ms(500), "p99_ms": ms(990), "p999_ms": ms(999), "slowest_ms": ms(1000),
     });
     println!("{figures}");
     Ok(())
@@ -133,6 +135,7 @@ impl Load {
             keys: number("keys", u64::MAX),
             bytes: number("bytes", 100),
             clients: number("clients", 1),
+            rate: number("rate", 0),
             clones: number("clones", 0) > 0,
             waits: number("waits", 0) > 0,
             batch: number("batch", 1),
@@ -197,7 +200,12 @@ impl Load {
         let numbers = self.first + id..self.first + self.count;
         let mut numbers = numbers.step_by(self.clients as usize).take_while(is_running);
         let mut times = Vec::new();
+        let mut arrivals = self.arrivals(begun).skip(id as usize).step_by(self.clients as usize);
         while let Some(n) = numbers.next() {
+            if self.rate > 0 {
+                tokio::time::sleep_until(arrivals.next().expect("arrivals never end").into()).await;
+            }
+
             let sent = Instant::now();
             let key = |n| key_of(self.key_index(n));
             let batch = [n].into_iter().chain(numbers.by_ref().take(self.batch as usize - 1));
@@ -214,6 +222,15 @@ impl Load {
             self.note(&mut times, sent);
         }
         Ok(times)
+    }
+
+    /// Returns the times at which the requests are due: a Poisson process that depends only on `first`.
+    fn arrivals(&self, begun: Instant) -> impl Iterator<Item = Instant> {
+        (self.first..).scan(begun, |due, n| {
+            let uniform = mix(!n) as f64 / u64::MAX as f64;
+            *due += Duration::from_secs_f64(-uniform.ln() / self.rate as f64);
+            Some(*due)
+        })
     }
 
     fn work_of(&self, n: u64) -> &str {
