@@ -122,17 +122,17 @@ impl Host {
             let (&Destination::Replica(to), Message::Consensus(message)) = (to, message) else {
                 continue;
             };
-            let needed = match message {
-                ConsensusMessage::Propose(proposal) => {
-                    proposal.records.first().map(|first| &first.update.prev)
-                }
-                ConsensusMessage::Forward(update) => Some(&update.prev),
-                _ => continue,
-            };
 
             // Only causal records count, because consensus brings the peer the earlier ordered updates.
-            if let Some(needed) = needed {
-                self.peers.relay_once(to, &needed.with(ReplicaId::SEQUENCER, 0));
+            match message {
+                ConsensusMessage::Propose(proposal)
+                    if let Some(first) = proposal.records.first() =>
+                {
+                    self.peers.relay_once(to, &first.update.prev.with(ReplicaId::SEQUENCER, 0));
+                }
+                // The leader has usually got the records of third members already, and pulls the others.
+                ConsensusMessage::Propose(_) | ConsensusMessage::Forward(_) => {}
+                _ => continue,
             }
             let causal = self.cx.machine.durable().replica_ts().with(ReplicaId::SEQUENCER, 0);
             if self.peers.has_unsent(to, &causal) {
