@@ -64,11 +64,50 @@ fn leader_moves_only_to_a_fit_and_distant_member() {
         let cluster = bank(round_trip_ms);
         withdraw(&cluster, 1, 30);
         fault(&cluster);
+        cluster.pass(3 * SECOND);
         withdraw(&cluster, 1, 100);
         leader(&cluster)
     });
 
     assert_eq!(leaders, [1, 1, 0, 0, 0]);
+}
+
+#[test]
+fn candidate_without_a_quorum_yields_to_a_peer() {
+    let cluster = Bank::new(5);
+    withdraw(&cluster, 0, 1);
+    cluster.pass(SECOND);
+    for peer in 1..4 {
+        cluster.sever(4, peer);
+    }
+
+    // The leader's disk stalls, so rm4 deposes it, and cannot win the election.
+    cluster.host(0).storage_mut::<SimStorage>().sync_time = 2 * SECOND;
+    cluster.send_update(4, first_update::<BankAccount>(7, Timestamp::zero(5), BankOp::Withdraw(0)));
+    cluster.pass(SECOND);
+    cluster.host(0).storage_mut::<SimStorage>().sync_time = Duration::ZERO;
+    cluster.pass(3 * SECOND);
+
+    withdraw(&cluster, 4, 3);
+    assert!(cluster.host(4).status().leader_changes > 1);
+}
+
+#[test]
+fn member_that_was_away_must_earn_the_lead_again() {
+    let cluster = bank(20);
+    withdraw(&cluster, 0, 80);
+    cluster.pass(SECOND);
+    cluster.isolate(&[0]);
+    withdraw(&cluster, 2, 50);
+    cluster.isolate(&[]);
+    cluster.pass(3 * SECOND);
+
+    let leaders = [10, 40].map(|count| {
+        withdraw(&cluster, 0, count);
+        leader(&cluster)
+    });
+
+    assert_eq!(leaders, [2, 0]);
 }
 
 #[test]

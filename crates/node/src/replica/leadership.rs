@@ -6,6 +6,9 @@
 //!
 //! The protocol knows nothing of this rule. The host only lets the leader timeout expire early, and the claim
 //! that `proofs/` proves allows that at any time.
+//!
+//! A partition can still begin during the election. A candidate without a quorum therefore forwards a request
+//! to a peer that has one, which then starts an election of its own.
 
 use crate::protocol::ReplicaState;
 use chinwag_proto::ordered::{Ballot, Phase};
@@ -37,10 +40,14 @@ pub(super) struct Leadership {
     others: Score,
     /// The latest proposal that the scores include.
     counted: Option<Ballot>,
+    /// The last position of the total order that the scores include.
+    counted_position: u64,
     was_leading: bool,
     paused_until: Duration,
     /// When this member last asked its peers whether they hear it.
     asked_at: Option<Duration>,
+    /// When this member may next ask a peer to replace it as a candidate.
+    yield_at: Duration,
 }
 
 /// Measures whether most recent ordered updates come from one group of clients. See [`LEAD_SCORE`].
@@ -59,8 +66,10 @@ pub(super) struct Situation {
     pub is_leader_distant: bool,
     /// Whether this member is ready, and is neither slow nor behind.
     pub is_fit: bool,
-    /// The time since which a quorum, and all members that the leader reaches, have answered this member.
-    pub all_answered_since: Duration,
+    /// Whether this member reaches all members that the leader does.
+    pub reaches_all: bool,
+    /// The latest time since which a quorum has answered this member.
+    pub quorum_answered_since: Duration,
     pub longest_round_trip: Duration,
 }
 
@@ -81,9 +90,11 @@ impl Leadership {
             own: score,
             others: score,
             counted: None,
+            counted_position: 0,
             was_leading: false,
             paused_until: Duration::ZERO,
             asked_at: None,
+            yield_at: Duration::ZERO,
         }
     }
 
@@ -95,7 +106,8 @@ impl Leadership {
     /// Returns what a follower should do while an ordered update of its clients waits for the leader.
     pub fn decide(&self, now: Duration, situation: Situation) -> Move {
         let is_worthwhile = self.is_busiest() && situation.is_leader_distant;
-        if !is_worthwhile || !situation.is_fit || now < self.paused_until {
+        let is_able = situation.is_fit && situation.reaches_all;
+        if !is_worthwhile || !is_able || now < self.paused_until {
             return Move::Stay;
         }
 
@@ -104,7 +116,7 @@ impl Leadership {
         let timeout = ANSWER_TIMEOUT + situation.longest_round_trip;
         match self.asked_at {
             Some(asked_at) if now < asked_at + timeout => {
-                if situation.all_answered_since > asked_at { Move::TakeLead } else { Move::Stay }
+                if situation.quorum_answered_since > asked_at { Move::TakeLead } else { Move::Stay }
             }
             Some(_) | None => Move::AskPeers,
         }
@@ -119,14 +131,33 @@ impl Leadership {
         }
     }
 
+    /// Returns whether a candidate without a quorum may forward a request now, and if so, notes that it does.
+    pub fn try_yield(&mut self, now: Duration) -> bool {
+        let is_due = now >= self.yield_at;
+        if is_due {
+            self.yield_at = now + ANSWER_TIMEOUT;
+        }
+        is_due
+    }
+
     /// Counts the updates of a new proposal, and notices the loss of the lead. Each step calls this.
     pub fn on_step(&mut self, now: Duration, state: &ReplicaState) {
         let is_leading = matches!(state.consensus.phase, Phase::Leader { .. });
-        // Only a leader that a busier member has replaced must wait. After a fault, it may return at once.
-        if self.was_leading && !is_leading && self.others.is_reached() {
-            self.paused_until = now + MOVE_INTERVAL;
+        if self.was_leading && !is_leading {
+            // Only a leader that a busier member has replaced must wait. After a fault, it need only show
+            // that its clients have come back.
+            if self.others.is_reached() {
+                self.paused_until = now + MOVE_INTERVAL;
+            }
+            self.own.reset();
         }
         self.was_leading = is_leading;
+
+        // A member that was away learns of ordered updates by gossip, and its old score says nothing of them.
+        let ordered = state.durable.replica_ts().ordered();
+        let missed = ordered.saturating_sub(self.counted_position).min(LEAD_SCORE as u64);
+        self.counted_position = self.counted_position.max(ordered);
+        self.own.count(0, usize::try_from(missed).expect("it is at most `LEAD_SCORE`"));
 
         // The leader accepts its own proposal only when it is chosen, and then forgets the requests.
         let latest = match &state.consensus.phase {
@@ -138,6 +169,7 @@ impl Leadership {
             return;
         }
         self.counted = Some(proposal.ballot);
+        self.counted_position = self.counted_position.max(proposal.last_position());
 
         let (mut own, mut others) = (0, 0);
         for id in proposal.records.iter().map(|record| record.update.id) {
@@ -153,6 +185,11 @@ impl Leadership {
 }
 
 impl Score {
+    fn reset(&mut self) {
+        self.points = 0;
+        self.proposals = 0;
+    }
+
     fn is_reached(&self) -> bool {
         self.points >= self.needed && self.proposals >= self.needed / POINTS_PER_PROPOSAL_MAX
     }

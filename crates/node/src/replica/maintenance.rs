@@ -11,11 +11,13 @@ use super::{
     role::Role,
 };
 use crate::{
-    protocol::{ConsensusMessage, ErasedOp, ErasedService, Input as NodeInput},
+    protocol::{ConsensusMessage, ErasedOp, ErasedService, Input as NodeInput, Message},
     wire::Readiness,
 };
-use chinwag_proto::{Event, Timer, node::ReplicaNode, ordered::Phase, storage::encoding};
-use std::time::Duration;
+use chinwag_proto::{
+    Destination, Event, Timer, node::ReplicaNode, ordered::Phase, storage::encoding,
+};
+use std::{collections::BTreeSet, time::Duration};
 
 /// How often the host checks whether a background task has finished.
 const BACKGROUND_POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -42,6 +44,7 @@ impl Host {
         let is_paused = !self.lifecycle.accepts_updates(now) || self.installer.suspends_timers();
         self.end_linger(is_paused)?;
         self.lead_if_busiest();
+        self.yield_without_quorum();
         self.fire_timers(is_paused)?;
         if now >= self.timers.clock_deadline() {
             self.measure_timeouts(is_paused)?;
@@ -101,7 +104,8 @@ impl Host {
         let situation = Situation {
             is_leader_distant: link.is_distant,
             is_fit: self.readiness() == Readiness::Ready && !is_slow && !is_behind,
-            all_answered_since: self.peers.all_answered_since(leader),
+            reaches_all: self.peers.reaches_all_of(leader),
+            quorum_answered_since: self.peers.quorum_answered_since(),
             longest_round_trip: self.peers.longest_round_trip(),
         };
 
@@ -119,6 +123,30 @@ impl Host {
             }
         }
         self.leadership.on_move(now, next);
+    }
+
+    /// Lets a better connected peer replace this member, if it is a candidate that no quorum answers.
+    ///
+    /// The protocol's candidate forwards nothing, so the peers that have promised to follow it would have no
+    /// reason to start an election. A follower that is left with a request does start one.
+    fn yield_without_quorum(&mut self) {
+        let state = self.cx.machine.state();
+        if !matches!(state.consensus.phase, Phase::Candidate { .. }) {
+            return;
+        }
+        let Some(peer) = self.peers.better_candidate() else { return };
+        if !self.leadership.try_yield(self.cx.now) {
+            return;
+        }
+
+        let stalled: BTreeSet<_> = self.cx.machine.node().stalled_requests(state).collect();
+        let mut requests = state.consensus.requests.values();
+        if let Some(request) =
+            requests.find(|request| request.replies && !stalled.contains(&request.update.id))
+        {
+            let forward = Message::Consensus(ConsensusMessage::Forward(request.update.clone()));
+            self.cx.outbox.messages_mut().push((Destination::Replica(peer), forward));
+        }
     }
 
     /// Runs the protocol's expired timers, and postpones those that cannot run now.

@@ -829,17 +829,29 @@ impl Peers {
         self.is_quorum_with(|peer| peer.liveness.may_vote(now))
     }
 
-    /// Returns the time since which every peer has replied, except those that `leader` does not hear either.
-    /// Returns zero if the remaining members are no quorum.
-    pub fn all_answered_since(&self, leader: ReplicaId) -> Duration {
+    /// Returns whether every peer answers, except those that `leader` does not hear either.
+    pub fn reaches_all_of(&self, leader: ReplicaId) -> bool {
         let leader = &self.all[leader.index()];
-        let is_needed = |peer: &&Peer| leader.last_record_of(peer.id).is_none();
-        if !self.is_quorum_with(is_needed) {
-            return Duration::ZERO;
-        }
+        self.active()
+            .all(|peer| !peer.liveness.is_overdue() || leader.last_record_of(peer.id).is_some())
+    }
 
-        let replies = self.active().filter(is_needed).map(|peer| peer.liveness.replied_at());
-        replies.min().unwrap_or_default()
+    /// Returns the latest time since which enough peers for a quorum have replied.
+    pub fn quorum_answered_since(&self) -> Duration {
+        let replies = self.active().map(|peer| peer.liveness.replied_at());
+        let is_quorum =
+            |since: &Duration| self.is_quorum_with(|peer| peer.liveness.replied_at() >= *since);
+        replies.filter(is_quorum).max().unwrap_or_default()
+    }
+
+    /// Returns a peer that answers and reaches a quorum, if no quorum answers this member itself.
+    pub fn better_candidate(&self) -> Option<ReplicaId> {
+        if self.is_quorum_with(|peer| !peer.liveness.is_overdue()) {
+            return None;
+        }
+        self.active()
+            .find(|peer| !peer.liveness.is_overdue() && peer.has_quorum)
+            .map(|peer| peer.id)
     }
 
     /// Returns the peers that are worth waiting for while this replica hands over its records in a clean
