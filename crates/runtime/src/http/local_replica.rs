@@ -57,17 +57,19 @@ impl LocalReplica {
         request: impl Future<Output = T>,
     ) -> Result<T, Problem> {
         let reason = "the disk of this server's replica hangs. Try another server";
-        let problem = || Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_answer", reason);
-        if self.disk.hangs() {
-            return Err(problem());
-        }
+        if !self.disk.hangs() {
+            tokio::select! {
+                biased;
+                response = request => return Ok(response),
+                () = self.wait_for_hang() => {}
+            }
 
-        tokio::select! {
-            biased;
-            response = request => Ok(response),
-            // The replica has the update in its queue, and applies it if the disk recovers.
-            () = self.wait_for_hang() => Err(if is_update { Problem::outcome_unknown(reason) } else { problem() }),
+            // The replica may have the update in its queue, and applies it if the disk recovers.
+            if is_update {
+                return Err(Problem::outcome_unknown(reason));
+            }
         }
+        Err(Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_answer", reason))
     }
 
     /// Waits until the disk hangs, which is normally forever.
