@@ -125,7 +125,7 @@ fn only_slow_disk_is_left_at_the_first_timeout() {
     assert!(time < 250 * MS, "{time:?}");
 }
 
-/// Makes a deposit at rm1 every 100 ms, for this many seconds. Returns the members that were slow at any time.
+/// Makes a deposit at rm1 every 100 ms, for this many seconds. Returns the members that were ever slow.
 fn slow_members_during(cluster: &Bank, seconds: u32) -> Vec<u16> {
     let mut slow = BTreeSet::new();
     for _ in 0..10 * seconds {

@@ -13,8 +13,8 @@ use std::time::Duration;
 /// congest the link so much that contact is lost again and again, and readiness must not flap with it.
 pub(super) const CATCH_UP_PATIENCE: Duration = Duration::from_secs(15);
 
-/// How long a member stays [`Readiness::Slow`] after the reason has gone, so that a few fast syncs, or a stall
-/// of a peer, do not bring its clients back.
+/// How long a member stays [`Readiness::Slow`] after the reason has gone, so that a few fast syncs, or a
+/// stall of a peer, do not bring its clients back.
 const SLOW_HELD_FOR: Duration = Duration::from_secs(4);
 
 /// How a replica that has just started compares with the peers that it reaches.
