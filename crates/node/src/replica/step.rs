@@ -40,6 +40,7 @@ impl Host {
             self.drop_command_at = now + COMMAND_KEPT_FOR;
         }
 
+        let is_retry = matches!(input, NodeInput::Timer(Timer::Order));
         let window = self.window_for(&input);
         let discard_records_max = match input {
             // Trimming has its own backoff, and must keep up with the rate of new updates.
@@ -58,7 +59,7 @@ impl Host {
         self.linger = linger.filter(|_| Linger::is_possible(self.cx.machine.state()));
         self.timers.on_step(now, self.cx.machine.state(), &mut fx);
         self.leadership.on_step(now, self.cx.machine.state());
-        self.send_dependencies(&fx);
+        self.send_dependencies(&fx, is_retry);
         if let Role::Member(member) = &mut self.role {
             member.read_replicas.on_changes(&fx.journal);
         }
@@ -116,8 +117,8 @@ impl Host {
     }
 
     /// Schedules gossip right behind each proposal and each forwarded update, because the receiver needs the
-    /// causal records on which they depend.
-    fn send_dependencies(&mut self, fx: &Effects) {
+    /// causal records on which they depend. `is_retry` says whether the votes are overdue.
+    fn send_dependencies(&mut self, fx: &Effects, is_retry: bool) {
         for (to, message) in &fx.sends {
             let (&Destination::Replica(to), Message::Consensus(message)) = (to, message) else {
                 continue;
@@ -128,7 +129,8 @@ impl Host {
                 ConsensusMessage::Propose(proposal)
                     if let Some(first) = proposal.records.first() =>
                 {
-                    self.peers.relay_once(to, &first.update.prev.with(ReplicaId::SEQUENCER, 0));
+                    let needed = first.update.prev.with(ReplicaId::SEQUENCER, 0);
+                    self.peers.relay_once(self.cx.now, to, &needed, is_retry);
                 }
                 // The leader has usually got the records of third members already, and pulls the others.
                 ConsensusMessage::Propose(_) | ConsensusMessage::Forward(_) => {}

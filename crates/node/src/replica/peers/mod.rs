@@ -13,6 +13,7 @@
 //! - `history.rs` detects a replica that runs on an old copy of its data directory.
 //! - `liveness.rs` is the failure detector. It has the heartbeat intervals, and defines *overdue* and *lost*.
 //! - `replication.rs` has the flow control and retransmission of outgoing gossip.
+//! - `relay.rs` limits the records of third members that follow a proposal.
 //! - `sources.rs` chooses each origin's *source*, the peer that sends us its records.
 //! - `pulls.rs` paces the *pulls*, which ask a peer to gossip now.
 
@@ -20,6 +21,7 @@ mod history;
 mod identity;
 mod liveness;
 mod pulls;
+mod relay;
 mod replication;
 mod sources;
 
@@ -934,8 +936,14 @@ impl Peers {
     }
 
     /// See [`Replication::relay_once`].
-    pub fn relay_once(&mut self, peer: ReplicaId, needed: &Timestamp) {
-        self.all[peer.index()].replication.relay_once(peer, needed);
+    pub fn relay_once(
+        &mut self,
+        now: Duration,
+        peer: ReplicaId,
+        needed: &Timestamp,
+        is_retry: bool,
+    ) {
+        self.all[peer.index()].replication.relay_once(now, peer, needed, is_retry);
     }
 
     /// See [`Replication::report_at`].
@@ -1025,6 +1033,10 @@ impl Peers {
         before: &Timestamp,
         replica_ts: &Timestamp,
     ) {
+        for other in self.active_mut() {
+            other.replication.on_traffic(envelope.bytes.len() as u64);
+        }
+
         let peer = &mut self.all[peer.index()];
         peer.pulls.on_gossip(before != replica_ts);
 

@@ -14,7 +14,10 @@
 //! ordered update. A peer that keeps dropping records gets only *probes*: small amounts that test whether it
 //! has recovered.
 
-use super::liveness::HEARTBEAT_INTERVAL;
+use super::{
+    liveness::HEARTBEAT_INTERVAL,
+    relay::{RELAYED_RECORDS_MAX, Relay},
+};
 use crate::{
     protocol::{ConsensusMessage, Gossip},
     transport::Link,
@@ -42,11 +45,6 @@ const WINDOW_BYTES_MAX: u64 = 16 << 20;
 
 /// The window for a peer that has dropped the same records twice, for example because its disk is full.
 const PROBE_WINDOW_BYTES: u64 = 16 << 10;
-
-/// The most records of one origin, and the most bytes in all, that a peer gets from this replica besides
-/// their usual source. More are a backlog, which should cross the network only once.
-const RELAYED_RECORDS_MAX: u64 = 1_024;
-const RELAYED_BYTES_MAX: usize = 64 << 10;
 
 /// The size of a record with an empty operation, in bytes, as an estimate.
 const RECORD_BYTES_MIN: usize = 32;
@@ -82,9 +80,7 @@ pub(super) struct Replication {
     /// Whether this replica is shutting down. It then sends the records of all origins, because an origin may
     /// have failed and be unable to send its own.
     is_handing_over: bool,
-    /// The further origins whose records the next gossip carries, although the peer has other sources for
-    /// them.
-    relayed: Vec<ReplicaId>,
+    relay: Relay,
     /// The peer's replica timestamp when records were last lost. It is cleared when the peer makes progress.
     peer_ts_at_loss: Option<Timestamp>,
     /// Whether records were lost twice without progress. The window then shrinks to [`PROBE_WINDOW_BYTES`].
@@ -135,7 +131,7 @@ impl Replication {
             peer_ts: zero.clone(),
             wanted: [me].into_iter().collect(),
             is_handing_over: false,
-            relayed: Vec::new(),
+            relay: Relay::default(),
             peer_ts_at_loss: None,
             is_probing: false,
             paused_until: Duration::ZERO,
@@ -170,18 +166,33 @@ impl Replication {
 
     /// Lets the next gossip carry the `needed` records of all origins, unless they are a backlog. Otherwise,
     /// consensus would wait for the gossip timer of a third member, which may also be far away.
-    pub fn relay_once(&mut self, peer: ReplicaId, needed: &Timestamp) {
+    pub fn relay_once(
+        &mut self,
+        now: Duration,
+        peer: ReplicaId,
+        needed: &Timestamp,
+        is_retry: bool,
+    ) {
+        if !self.relay.begin(now, is_retry) {
+            return;
+        }
+
         for (origin, count) in needed.entries() {
             let lacking = count.saturating_sub(self.sent.get(origin));
             let is_few = (1..=RELAYED_RECORDS_MAX).contains(&lacking);
             if is_few && origin != peer && !self.should_send(origin) {
-                self.relayed.push(origin);
+                self.relay.origins.push(origin);
             }
         }
     }
 
+    /// Notes that this replica has received gossip of this size from any peer.
+    pub fn on_traffic(&mut self, bytes: u64) {
+        self.relay.on_traffic(bytes);
+    }
+
     fn should_send(&self, origin: ReplicaId) -> bool {
-        self.is_handing_over || self.wanted.contains(origin) || self.relayed.contains(&origin)
+        self.is_handing_over || self.wanted.contains(origin) || self.relay.origins.contains(&origin)
     }
 
     /// Returns whether the gossip timer should wait. `own` is this replica's timestamp.
@@ -242,9 +253,7 @@ impl Replication {
     /// Removes the records that the peer does not need or that exceed the window, and notes the gossip as
     /// sent.
     pub fn select(&mut self, now: Duration, gossip: &mut Gossip, link: &Link) {
-        if self.relayed_bytes(gossip) > RELAYED_BYTES_MAX {
-            self.relayed.clear();
-        }
+        self.relay.charge(self.relayed_bytes(gossip));
 
         let mut room = self.window_bytes(now, link).saturating_sub(self.in_flight_bytes);
         gossip.log.retain(|record| {
@@ -262,16 +271,16 @@ impl Replication {
         }
         self.last_gossip = Some((now, gossip.ts.clone()));
         self.owes_report = false;
-        self.relayed.clear();
+        self.relay.end();
     }
 
     /// Returns the size of the unsent records in a gossip message that it has only for a consensus round.
-    fn relayed_bytes(&self, gossip: &Gossip) -> usize {
+    fn relayed_bytes(&self, gossip: &Gossip) -> u64 {
         let mut bytes = 0;
         for record in &gossip.log {
             let key = record.key();
-            if self.relayed.contains(&key.origin) && key.seq > self.sent.get(key.origin) {
-                bytes += record_bytes(record).unwrap_or(0);
+            if self.relay.origins.contains(&key.origin) && key.seq > self.sent.get(key.origin) {
+                bytes += record_bytes(record).unwrap_or(0) as u64;
             }
         }
         bytes
@@ -293,6 +302,7 @@ impl Replication {
             self.advanced_at = now;
         }
         self.in_flight_bytes += bytes;
+        self.relay.on_traffic(bytes);
 
         let mut next = InFlight { number: self.last_number, expected_ts: self.sent.clone(), bytes };
         if bytes == 0
