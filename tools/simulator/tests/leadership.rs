@@ -9,6 +9,7 @@ use chinwag_simulator::machine::disk::SimStorage;
 use std::time::Duration;
 
 type Bank = SharedCluster<BankAccount>;
+type Fault = fn(&Bank);
 
 const MS: Duration = Duration::from_millis(1);
 const SECOND: Duration = Duration::from_secs(1);
@@ -52,7 +53,7 @@ fn leader_returns_after_a_failover() {
 
 #[test]
 fn leader_moves_only_to_a_fit_and_distant_member() {
-    let faults: [(u64, fn(&Bank)); _] = [
+    let faults: [(u64, Fault); _] = [
         (20, |_| {}),
         (20, |cluster| cluster.cut_off(2)),
         (2, |_| {}),
