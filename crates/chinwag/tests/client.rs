@@ -8,7 +8,7 @@ use chinwag::{
 };
 use chinwag_harness::hosts;
 use chinwag_node::{
-    client::{IdempotencyKey, MissingUpdates, Operation},
+    client::{ClientSetup, IdempotencyKey, MissingUpdates, Operation},
     config::ClientConfig,
     protocol::{ErasedOp, ServiceVTable},
     replica::{Counters, Host, HostConfig, Input},
@@ -126,6 +126,16 @@ impl Site {
         client
     }
 
+    /// Returns a client of the first replica that skips the initial catch-up, so that it sends its first
+    /// update at once.
+    async fn client_without_catch_up(&self) -> Client<Counter> {
+        let builder = Client::builder(&self.config).client_id(ClientId(1)).timeout(TIMEOUT);
+        let builder = builder.adapt_setup(|setup| ClientSetup { builds_on_latest: false, ..setup });
+        let client = builder.connect().await.unwrap();
+        client.set_route(Route::Only(ReplicaId(0)));
+        client
+    }
+
     /// Returns a client whose only replica refuses all updates.
     async fn refused_client(&self) -> Client<Counter> {
         self.is_stopping.set(true);
@@ -163,9 +173,7 @@ fn many_sessions_share_one_thread() {
 #[test]
 fn dropped_futures_leave_the_session_consistent() {
     run(async |site| {
-        let client = site.client_of(0, 1).await;
-        // Skip the initial catch-up with the replicas, so that the first update is sent at once.
-        client.connection().with_session(|session| session.build_on_latest(false));
+        let client = site.client_without_catch_up().await;
         client.query(()).await.unwrap(); // Without a connection, a dropped update would never leave.
 
         let mut total = 0;
@@ -188,9 +196,7 @@ fn dropped_futures_leave_the_session_consistent() {
 #[test]
 fn update_of_a_dropped_future_is_applied_once() {
     run(async |site| {
-        let client = site.client_of(0, 1).await;
-        // Skip the initial catch-up with the replicas, so that the first update is sent at once.
-        client.connection().with_session(|session| session.build_on_latest(false));
+        let client = site.client_without_catch_up().await;
         // An update that is dropped during the handshake is never sent.
         client.query(()).await.unwrap();
 
@@ -206,9 +212,7 @@ fn update_of_a_dropped_future_is_applied_once() {
 #[test]
 fn flush_waits_for_all_posted_updates() {
     run(async |site| {
-        let client = site.client_of(0, 1).await;
-        // Skip the initial catch-up with the replicas, so that the first update is sent at once.
-        client.connection().with_session(|session| session.build_on_latest(false));
+        let client = site.client_without_catch_up().await;
 
         site.open[0].set(false);
         for _ in 0..100 {
@@ -282,8 +286,7 @@ fn flush_reports_a_failure_that_a_clone_has_seen() {
 #[test]
 fn late_replies_never_reach_the_next_session() {
     run(async |site| {
-        let client = site.client_of(0, 1).await;
-        client.connection().with_session(|session| session.build_on_latest(false));
+        let client = site.client_without_catch_up().await;
         poll_once(client.query(()));
         poll_once(client.update(1));
         site.client_of(0, 2).await.query(()).await.unwrap(); // Both replies are in the socket now.

@@ -124,14 +124,11 @@ fn codec_of<S: Service>() -> Codec {
 }
 
 fn session_of<S: Service>() -> Session {
+    let replicas = vec![Some(([127, 0, 0, 1], 9).into())];
     let setup = ClientSetup {
-        client: ClientId(5),
-        incarnation: 0,
-        codec: codec_of::<S>(),
-        replicas: vec![Some(([127, 0, 0, 1], 9).into())],
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),
-        update_copies: 1,
+        ..ClientSetup::new(ClientId(5), codec_of::<S>(), replicas).sequential()
     };
     Session::new(setup, Membership::new(1).zero())
 }

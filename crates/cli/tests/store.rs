@@ -1,7 +1,7 @@
 //! Tests the store's own commands with real processes: locks, expiry, versions, export and import.
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
-use chinwag_node::client::Route;
+use chinwag_node::client::{ClientSetup, Route};
 use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::client::{
     LeaseError,
@@ -142,9 +142,10 @@ fn quiet_cluster() -> Cluster {
 fn write_everywhere(cluster: &Cluster) -> Client<Store> {
     let all = cluster.client::<Store>(TIMEOUT);
     for id in cluster.ids() {
-        let writer = cluster.client::<Store>(TIMEOUT);
+        let builder = Client::<Store>::builder(&cluster.config).timeout(TIMEOUT);
+        let builder = builder.adapt_setup(|setup| ClientSetup { builds_on_latest: false, ..setup });
+        let writer = builder.connect().unwrap();
         writer.set_route(Route::Only(ReplicaId(id)));
-        writer.connection().with_session(|session| session.build_on_latest(false));
         writer.update(StoreOp::Put { key: "page".into(), value: id.to_string() }).unwrap();
         all.merge_token(&writer.token()).unwrap();
     }

@@ -11,7 +11,7 @@ use std::{
     rc::Rc,
 };
 
-/// A bug that the runtime once had.
+/// A bug that the runtime once had, or could have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuntimeSwitch {
     /// A pooled session advances its request number by one each time it is borrowed, although the borrower
@@ -30,6 +30,9 @@ pub enum RuntimeSwitch {
     SkipsCheck,
     /// A session keeps waiting for updates that no reachable replica can get.
     AwaitsUnreachableUpdates,
+    /// A shared session releases its held requests whenever a caller waits for another one, although an
+    /// earlier update still has an unknown outcome.
+    ReleasesHeldEarly,
 }
 
 thread_local! {

@@ -646,6 +646,7 @@ pub const BUGS: &[Bug] = bugs! {
     "pool: numbers requests by loans", { Runtime(RuntimeBug::CountsLoans) } => simulator;
     "pool: key omits the dependencies", { Runtime(RuntimeBug::KeyOmitsDependencies) } => simulator;
     "session: trusts every token", { Runtime(RuntimeBug::TrustsTokens) } => simulator;
+    "session: releases held requests early", { Runtime(RuntimeBug::ReleasesHeldEarly) } => simulator;
     "host: compares only counts of records", { Runtime(RuntimeBug::ComparesOnlyCounts) } => simulator;
     "disk: syncs every second time", { Disk(DiskBug::SyncsEverySecondTime) } => simulator;
     "disk: does not sync directories", { Disk(DiskBug::SkipsDirectorySync) } => simulator;

@@ -96,6 +96,9 @@ pub enum RuntimeBug {
     KeyOmitsDependencies,
     /// A session accepts every session token without verifying it.
     TrustsTokens,
+    /// A shared session sends the requests that it has held back, although an earlier update still has an
+    /// unknown outcome.
+    ReleasesHeldEarly,
     /// Replicas compare only the counts of their records, and not the digests.
     ComparesOnlyCounts,
 }

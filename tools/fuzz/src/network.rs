@@ -189,14 +189,11 @@ fn parse<T: Debug + Display + FromStr + PartialEq>(text: &str) -> Option<T> {
 }
 
 fn session() -> Session {
+    let replicas = MEMBERSHIP.members().map(|id| Some(address(id.0))).collect();
     let setup = ClientSetup {
-        client: ClientId(7),
-        incarnation: 0,
-        codec: codec(),
-        replicas: MEMBERSHIP.members().map(|id| Some(address(id.0))).collect(),
         retry_after: Duration::from_secs(1),
         give_up_after: Duration::from_secs(1),
-        update_copies: 1,
+        ..ClientSetup::new(ClientId(7), codec(), replicas).sequential()
     };
     Session::new(setup, MEMBERSHIP.zero())
 }

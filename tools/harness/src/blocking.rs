@@ -257,6 +257,13 @@ impl<S: Service> SharedCluster<S> {
         TypedConnection::new(ClientSetup { give_up_after, ..setup }, socket, self.clone())
     }
 
+    /// Returns a client that catches up with the nearby members before its first update.
+    pub fn client_with_catch_up(&self, first: u16, give_up_after: Duration) -> TestClient<S> {
+        let (setup, socket) = self.socket(first);
+        let setup = ClientSetup { give_up_after, builds_on_latest: true, ..setup };
+        TypedConnection::new(setup, socket, self.clone())
+    }
+
     /// Returns the settings and the socket of a new client. A client's id determines which replica it tries
     /// first, so the id is chosen to select `first`.
     pub fn socket(&self, first: u16) -> (ClientSetup, Socket<S>) {

@@ -304,8 +304,5 @@ impl Driver {
 /// Opens a session whose updates depend only on what it has seen, because the checkers follow these
 /// dependencies.
 fn open_session(setup: ClientSetup, seen: Timestamp) -> Session {
-    let mut session = Session::new(setup, seen);
-    // In this mode, the session does not fetch the latest timestamp before each update.
-    session.replace_only_seen();
-    session
+    Session::new(ClientSetup { replaces_latest: false, ..setup }, seen)
 }

@@ -46,6 +46,8 @@ features! {
     MemberApi: "HTTP requests that the API of a member has served",
     SharedCatchUp: "HTTP requests that shared a round trip",
     CancelledRequest: "HTTP requests that their user cancelled",
+    ConcurrentRequest: "requests of a shared session beside open ones",
+    HeldRequest: "requests that a shared session has held back",
     FreshRead: "fresh reads",
     SessionRequired: "idempotency keys refused without a token",
     RetriedKey: "keyed updates acknowledged in a retry",

@@ -96,6 +96,7 @@ pub fn switch_on(bug: SimulatedBug) -> Option<chinwag_node::seeded_bugs::Guard> 
         RuntimeBug::CountsLoans => RuntimeSwitch::CountsLoans,
         RuntimeBug::KeyOmitsDependencies => RuntimeSwitch::KeyOmitsDependencies,
         RuntimeBug::TrustsTokens => RuntimeSwitch::TrustsTokens,
+        RuntimeBug::ReleasesHeldEarly => RuntimeSwitch::ReleasesHeldEarly,
         RuntimeBug::ComparesOnlyCounts => RuntimeSwitch::ComparesOnlyCounts,
     };
     Some(switch.activate())

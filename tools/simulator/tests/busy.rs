@@ -5,7 +5,7 @@
 use crate::support::session::{bound_session, run};
 use chinwag_harness::blocking::{SharedCluster, Socket, first_update};
 use chinwag_node::{
-    client::{Operation, Route, Scope, Session, SessionKind},
+    client::{Operation, Route, Scope, Session},
     protocol::{ErasedOp, ErasedQuery},
     transport::Clock,
     wire::Readiness,
@@ -45,7 +45,7 @@ fn occupy(cluster: &Bank) {
 
 fn free_session(cluster: &Bank) -> (Session, Socket<BankAccount>) {
     let (setup, socket) = cluster.socket(0);
-    (Session::new(setup, Timestamp::zero(3)), socket)
+    (Session::new(setup.for_pool(None), Timestamp::zero(3)), socket)
 }
 
 fn pinned_session(cluster: &Bank) -> (Session, Socket<BankAccount>) {
@@ -62,7 +62,6 @@ fn costs(open: fn(&Bank) -> (Session, Socket<BankAccount>), sync_ms: u32) -> [[u
     [deposit(), update(BankOp::Withdraw(1)), query, catch_up].map(|operation| {
         let cluster = Bank::connected(100_000, 1);
         let (mut session, mut socket) = open(&cluster);
-        session.set_kind(SessionKind::Lent);
         session.set_timeout(60_000 * MS);
         run(&cluster, &mut session, &mut socket, update(BankOp::Withdraw(0))).unwrap();
         // The regular probes of the other replicas go out during the first slow request.

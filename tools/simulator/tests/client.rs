@@ -304,8 +304,7 @@ fn update_with_lost_dependencies_names_them() {
 fn first_update_of_a_session_builds_on_all_updates() {
     let cluster = SharedCluster::<Store>::new(3);
     for number in 0..300 {
-        let mut client = cluster.client(number % 3, TIMEOUT);
-        client.build_on_latest(true);
+        let mut client = cluster.client_with_catch_up(number % 3, TIMEOUT);
         client.update(put(&number.to_string())).unwrap();
     }
 
@@ -317,11 +316,7 @@ fn first_update_of_a_session_builds_on_all_updates() {
 #[test]
 fn first_update_needs_one_reachable_replica_and_none_else() {
     let cluster = SharedCluster::<Store>::new(3);
-    let client = |first| {
-        let mut client = cluster.client(first, TIMEOUT);
-        client.build_on_latest(true);
-        client
-    };
+    let client = |first| cluster.client_with_catch_up(first, TIMEOUT);
 
     client(0).update(put("open")).unwrap();
     cluster.pass(1_000 * MS);

@@ -207,6 +207,19 @@ fn refusal_of_a_catch_up_is_not_shared() {
 }
 
 #[test]
+fn held_request_waits_for_an_update_with_an_unknown_outcome() {
+    let plan = plan("shared_clients 2\ndelay_ms 100");
+
+    assert_passes_with(&plan, &[Feature::ConcurrentRequest, Feature::HeldRequest]);
+    #[cfg(feature = "seeded-bugs")]
+    assert_violates(
+        &plan,
+        "session: releases held requests early",
+        "a request waits for an earlier",
+    );
+}
+
+#[test]
 fn crash_costs_a_client_one_error() {
     let plan = plan("faults_end_ms 1000");
 

@@ -4,7 +4,7 @@
 use crate::support::session::{bound_session, run};
 use chinwag_harness::blocking::{SharedCluster, Socket, first_update};
 use chinwag_node::{
-    client::{ClientError, Operation, Output, Route, Scope, Session, SessionKind},
+    client::{ClientError, ClientSetup, Operation, Output, Route, Scope, Session},
     protocol::{ErasedOp, ErasedQuery, Message},
     transport::Clock,
     wire::{Packet, Since},
@@ -127,8 +127,7 @@ fn lost_session_leaves_a_sent_update_open() {
 fn undecided_update_keeps_no_later_one_waiting() {
     let cluster = Bank::new(2);
     let (setup, mut socket) = cluster.socket(0);
-    let mut session = Session::new(setup, Timestamp::zero(2));
-    session.share();
+    let mut session = Session::new(ClientSetup { is_shared: true, ..setup }, Timestamp::zero(2));
     session.set_timeout(TIMEOUT);
     cluster.cut_off(1);
 
@@ -239,11 +238,9 @@ fn search_for_dependencies_backs_off_from_a_silent_replica() {
 fn own_session<S: Service>(cluster: &SharedCluster<S>) -> (Session, Socket<S>) {
     let (setup, socket) = cluster.socket(0);
     let zero = setup.codec.membership.zero();
+    let setup = ClientSetup::new(setup.client, setup.codec, setup.replicas);
     let mut session = Session::new(setup, zero);
-    session.set_kind(SessionKind::Own);
     session.set_timeout(TIMEOUT);
-    session.build_on_latest(true);
-    session.begin_at_nearest();
     (session, socket)
 }
 

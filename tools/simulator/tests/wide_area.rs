@@ -5,7 +5,7 @@
 use crate::large::Texts;
 use chinwag_harness::blocking::SharedCluster;
 use chinwag_node::{
-    client::{Operation, Session},
+    client::{ClientSetup, Operation, Session},
     protocol::ErasedOp,
     transport::{Clock, Transport},
     wire::{LinkError, Readiness},
@@ -322,8 +322,8 @@ fn new_session_uses_the_nearest_replica() {
     cluster.set_round_trip((1, CLIENTS), 100);
 
     let (setup, mut socket) = cluster.socket(0);
+    let setup = ClientSetup { begins_at_nearest: true, ..setup };
     let mut session = Session::new(setup, Timestamp::zero(3));
-    session.begin_at_nearest();
     let start = cluster.now();
 
     session.submit(start, Operation::Update(ErasedOp::new::<Counter>(1))).unwrap();
@@ -348,8 +348,7 @@ fn new_session_sees_its_own_site_and_waits_for_no_other() {
     cluster.pass(3 * SECOND);
 
     cluster.client_of(1, TIMEOUT).update(7).unwrap();
-    let mut client = cluster.client(0, TIMEOUT);
-    client.build_on_latest(true);
+    let mut client = cluster.client_with_catch_up(0, TIMEOUT);
     let start = cluster.now();
 
     client.update(1).unwrap();

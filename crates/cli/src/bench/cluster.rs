@@ -148,15 +148,9 @@ impl Cluster {
 
     /// Returns a client with a new session.
     pub fn client(&self) -> io::Result<QuicConnection> {
-        let setup = ClientSetup {
-            client: client::random_client_id()?,
-            incarnation: 0,
-            codec: self.codec,
-            replicas: self.addresses.iter().copied().map(Some).collect(),
-            retry_after: Duration::from_millis(200),
-            give_up_after: TIMEOUT,
-            update_copies: 1,
-        };
+        let replicas = self.addresses.iter().copied().map(Some).collect();
+        let setup = ClientSetup::new(client::random_client_id()?, self.codec, replicas);
+        let setup = ClientSetup { give_up_after: TIMEOUT, ..setup.sequential() };
         let transport = ClientTransport::open(ClientOptions::default())?;
         Ok(QuicConnection::new(setup, AnyTransport::Quic(transport), ClientClock::default()))
     }

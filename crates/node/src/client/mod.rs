@@ -44,6 +44,7 @@ mod operation;
 pub mod pool;
 mod replicas;
 mod requests;
+mod setup;
 mod subscription;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -60,13 +61,14 @@ pub use operation::{
 };
 pub use replicas::{PROBE_INTERVAL, Route};
 pub use requests::Scope;
+pub use setup::{ClientSetup, REQUEST_TIMEOUT, TIMEOUT_ROUND_TRIPS};
 
 use self::{
     clock::SessionClock,
     dependencies::{Availability, DependencyCheck},
     directory::{Contact, ReplicaDirectory, SenderInfo},
     replicas::Replicas,
-    requests::{Requests, may_be_checked},
+    requests::{Requests, latency_allowance, may_be_checked},
     subscription::Subscription,
     timeline_guard::TimelineGuard,
     token_verifier::{Issuer, TokenVerifier, Verdict},
@@ -99,36 +101,6 @@ use tracing::debug;
 /// [`ClientError::QueueFull`].
 pub const OPERATIONS_MAX: usize = 10_000;
 
-/// The default timeout of a request. A client adds [`TIMEOUT_ROUND_TRIPS`] round trips to it.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// How many round trips [`Session::allow_for_distance`] adds to a timeout. A value of 1 MiB needs about
-/// ten of them, because of the slow start of a new connection.
-pub const TIMEOUT_ROUND_TRIPS: u32 = 20;
-
-/// The identity and the settings of a client.
-#[derive(Clone, Debug)]
-pub struct ClientSetup {
-    /// The client identifier: random, or that of a stored session.
-    pub client: ClientId,
-    /// Distinguishes the runs of one client, so that their request identifiers never collide. It must exceed
-    /// all earlier incarnations of this client identifier.
-    pub incarnation: u32,
-    /// The encoding of the cluster's messages.
-    pub codec: Codec,
-    /// The seed addresses: one for each replica id in the membership of `codec`, followed by those of read
-    /// replicas. `None` stands for a host name that is not resolved yet. The session discovers the current
-    /// members by itself.
-    pub replicas: Vec<Option<SocketAddr>>,
-    /// How long to wait for a reply before asking another replica. The default comes from
-    /// [`ClientConfig`](crate::config::ClientConfig), and `requests/attempts.rs` adds exponential backoff.
-    pub retry_after: Duration,
-    /// The total time after which the client gives up a request.
-    pub give_up_after: Duration,
-    /// How many replicas get each update in parallel, unless the session is bound to one.
-    pub update_copies: u16,
-}
-
 /// A message for the caller to send. The caller may drop it if sending fails, because the session retries.
 #[derive(Debug)]
 pub struct Transmit {
@@ -153,15 +125,9 @@ pub struct Transmit {
 /// use std::time::Duration;
 ///
 /// let membership = Membership::new(3);
-/// let setup = ClientSetup {
-///     client: ClientId(1),
-///     incarnation: 0,
-///     codec: Codec::new(ClusterId(7), membership, ServiceVTable::for_service::<Counter>()),
-///     replicas: (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect(),
-///     retry_after: Duration::from_millis(200),
-///     give_up_after: Duration::from_secs(10),
-///     update_copies: 1,
-/// };
+/// let codec = Codec::new(ClusterId(7), membership, ServiceVTable::for_service::<Counter>());
+/// let replicas = (0..3).map(|id| Some(([127, 0, 0, 1], 7400 + id).into())).collect();
+/// let setup = ClientSetup::new(ClientId(1), codec, replicas);
 /// let mut session = Session::new(setup, membership.zero());
 /// session.submit(Duration::ZERO, Operation::Update(ErasedOp::new::<Counter>(5))).unwrap();
 ///
@@ -172,7 +138,7 @@ pub struct Transmit {
 ///     }
 ///     session.handle_timeout(session.next_deadline().unwrap());
 /// };
-/// assert!(matches!(completion.result, Err(ClientError::OutcomeUnknown { .. })));
+/// assert!(matches!(completion.result, Err(ClientError::TimedOut { .. })));
 /// ```
 pub struct Session {
     /// The initial settings. The current client identifier is in `requests`, and the current addresses are in
@@ -292,10 +258,10 @@ impl Session {
             Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
             Operation::Flush => requests.submit_flush(&cx, id)?,
             Operation::Status { replicas, wait } => {
-                requests.submit_status(id, Some(replicas), now.saturating_add(wait))?;
+                requests.submit_status(&cx, id, Some(replicas), now.saturating_add(wait))?;
             }
             Operation::StatusOfAll { wait } => {
-                requests.submit_status(id, None, now.saturating_add(wait))?;
+                requests.submit_status(&cx, id, None, now.saturating_add(wait))?;
             }
             Operation::AwaitNotification => subscription.add_waiter(id),
         }
@@ -476,9 +442,7 @@ impl Session {
     /// sent if [`Session::check_tokens`] then returns [`SessionError::NotIssued`] or [`SessionError::Lost`].
     pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
         self.merge_own_token(token)?;
-        if self.kind() == SessionKind::Own {
-            self.set_kind(SessionKind::Named);
-        }
+        self.keep_dependencies();
         Ok(())
     }
 
@@ -553,14 +517,15 @@ impl Session {
 
     /// Returns the session's kind, which determines what happens if its dependencies are unreachable.
     pub fn kind(&self) -> SessionKind {
-        self.requests.kind()
+        self.setup.kind
     }
 
-    /// Sets the session's kind, which determines what happens if its dependencies are unreachable. The
-    /// default is [`SessionKind::Named`].
-    pub fn set_kind(&mut self, kind: SessionKind) {
-        self.requests.set_kind(kind);
-        self.dependency_check = None;
+    /// Turns a [`SessionKind::Own`] session into a [`SessionKind::Named`] one, as merging a token does.
+    pub fn keep_dependencies(&mut self) {
+        if self.kind() == SessionKind::Own {
+            self.setup.kind = SessionKind::Named;
+            self.dependency_check = None;
+        }
     }
 
     /// Returns how many times the session was lost and started over.
@@ -636,7 +601,7 @@ impl Session {
         let Some(check) = self.dependency_check.as_mut().filter(|_| can_report) else {
             return false;
         };
-        if self.requests.kind() == SessionKind::Lent
+        if self.setup.kind == SessionKind::Lent
             && self.replicas.pinned_replica().is_some_and(|only| check.is_unreachable_at(only))
         {
             return true;
@@ -785,12 +750,6 @@ impl Session {
         self.guard.merge_refused(timeline)
     }
 
-    /// Lets a new session reach the cluster only through this member, which serves all requests and asks
-    /// its peers for their status. All of [`ClientSetup::replicas`] must be the address of this member.
-    pub fn bind_to_member(&mut self, member: ReplicaId) {
-        self.replicas.bind_to_member(member);
-    }
-
     // ---- settings and addresses ----
 
     /// Sets which replicas may get later requests and retries.
@@ -807,49 +766,15 @@ impl Session {
     /// Sets the total time after which the session gives up each later operation.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.setup.give_up_after = timeout;
-        self.requests.allow_for_distance(false);
+        self.setup.allows_for_distance = false;
     }
 
     /// Returns the timeout of an operation, including any allowance for the currently measured round trips.
     pub fn timeout(&self) -> Duration {
-        self.setup.give_up_after.saturating_add(self.requests.allowance(&self.replicas))
-    }
-
-    /// Extends the timeout of each later operation by [`TIMEOUT_ROUND_TRIPS`] round trips to the most
-    /// distant member, until [`Session::set_timeout`] sets an exact one.
-    pub fn allow_for_distance(&mut self) {
-        self.requests.allow_for_distance(true);
-    }
-
-    /// Lets several callers use the session concurrently: a request no longer waits for the requests of other
-    /// callers. It still waits for an update with an unknown outcome, except that queries and causal updates
-    /// never wait for an ordered update.
-    pub fn share(&mut self) {
-        self.requests.dispatcher_mut().share();
-    }
-
-    /// Sets whether a session that has seen nothing catches up with the nearby members before its first
-    /// update. The default is `false`. A [`SessionKind::Own`] session then also catches up before its first
-    /// query.
-    ///
-    /// The catch-up costs one round trip. It lets the first update replace all values that a query would
-    /// return.
-    pub fn build_on_latest(&mut self, builds_on_latest: bool) {
-        self.requests.build_on_latest(builds_on_latest);
-    }
-
-    /// Turns [`Service::REPLACES_LATEST`] off, so that the session does not catch up before each update. The
-    /// renewals of a lease need this, because they must not depend on updates that only an isolated replica
-    /// has.
-    pub fn replace_only_seen(&mut self) {
-        self.requests.replace_only_seen();
-    }
-
-    /// Makes the session ask all replicas for their status, and send its first request to the one that
-    /// answers first. This costs one round trip to the nearest replica. By default, the session derives its
-    /// first replica from the client identifier.
-    pub fn begin_at_nearest(&mut self) {
-        self.replicas.search_nearest();
+        if !self.setup.allows_for_distance {
+            return self.setup.give_up_after;
+        }
+        self.setup.give_up_after.saturating_add(latency_allowance(&self.replicas))
     }
 
     /// Returns whether the caller should resolve the replicas' host names again, because a replica does not
@@ -911,7 +836,13 @@ impl Session {
 
     /// Checks an update as [`Session::submit`] does. Returns whether it would catch up first.
     pub fn check_update(&self, op: &ErasedOp) -> Result<bool, ClientError> {
-        Requests::check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up())
+        Requests::check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up(&self.setup))
+    }
+
+    /// Returns the number of requests that the session holds back, because too many are in flight or because
+    /// an earlier update has an unknown outcome.
+    pub fn held_count(&self) -> usize {
+        self.requests.held_count()
     }
 
     /// Returns the reason of the last refusal by a replica.

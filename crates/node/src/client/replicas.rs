@@ -129,7 +129,7 @@ impl Replicas {
             &setup.replicas,
         );
 
-        Self {
+        let mut replicas = Self {
             replicas: (0..directory.len()).map(|_| ReplicaStats::default()).collect(),
             directory,
             route: Route::Fastest,
@@ -137,7 +137,7 @@ impl Replicas {
             current: None,
             preferred: None,
             first_choice: None,
-            is_searching: false,
+            is_searching: setup.begins_at_nearest,
             needs_lookup: false,
             needs_discovery: false,
             next_discovery_at: Duration::ZERO,
@@ -149,7 +149,14 @@ impl Replicas {
             status_requests: Vec::new(),
             probe_at: Duration::ZERO,
             next_to_probe: 0,
+        };
+
+        if let Some(member) = setup.bound_member {
+            replicas.directory.set_relay(member);
+            replicas.route = Route::Only(member);
+            replicas.prefer(member);
         }
+        replicas
     }
 
     // ---- members and addresses ----
@@ -283,13 +290,6 @@ impl Replicas {
         self.route = route;
     }
 
-    /// Sends all requests to this member, which also relays the status requests for its peers.
-    pub fn bind_to_member(&mut self, member: ReplicaId) {
-        self.directory.set_relay(member);
-        self.route = Route::Only(member);
-        self.prefer(member);
-    }
-
     /// Returns whether each update is initially sent to a single replica. Checked updates (see
     /// `requests/checked_updates.rs`) require this, because one replica's check says nothing about the other
     /// copies.
@@ -330,11 +330,6 @@ impl Replicas {
 
     pub fn set_first_choice(&mut self, replica: Option<Contact>) {
         self.first_choice = replica;
-    }
-
-    /// Makes requests wait for the first status reply, whose sender is taken to be the nearest replica.
-    pub fn search_nearest(&mut self) {
-        self.is_searching = true;
     }
 
     /// Returns whether a request must wait for a status, which shows the nearest replica.

@@ -127,8 +127,10 @@ impl AsyncConnection {
 
     /// Copies the session's kind to the background sender, because a token can change it to `Named`.
     fn share_kind(&self) {
-        if let Some(sender) = &self.posts().sender {
-            sender.set_kind(self.with_session(|session| session.kind()));
+        if let Some(sender) = &self.posts().sender
+            && self.with_session(|session| session.kind()) == SessionKind::Named
+        {
+            sender.keep_dependencies();
         }
     }
 

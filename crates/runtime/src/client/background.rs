@@ -13,7 +13,7 @@ use super::{
     driver::{Driver, Signal},
 };
 use chinwag_node::{
-    client::{CausalContext, ClientError, ClientSetup, Operation, Route, Session, SessionKind},
+    client::{CausalContext, ClientError, ClientSetup, Operation, Route, Session},
     config::Config,
     protocol::ErasedOp,
 };
@@ -117,8 +117,9 @@ impl BackgroundSender {
         self.shared.driver.lock().connection.set_route(route);
     }
 
-    pub fn set_kind(&self, kind: SessionKind) {
-        self.shared.driver.lock().connection.session.set_kind(kind);
+    /// See [`Session::keep_dependencies`].
+    pub fn keep_dependencies(&self) {
+        self.shared.driver.lock().connection.session.keep_dependencies();
     }
 
     /// Returns whether the task has lost its session.

@@ -11,7 +11,7 @@ use crate::{
     tls::KeyFile,
 };
 use chinwag_node::{
-    client::{ClientSetup, REQUEST_TIMEOUT, Session, SessionKind},
+    client::{ClientSetup, REQUEST_TIMEOUT, Session},
     config::Config,
     protocol::ServiceVTable,
     transport::Clock,
@@ -69,6 +69,7 @@ pub struct ClientBuilder<C> {
     keys: Option<KeyFile>,
     in_process: Option<InProcess>,
     members_file: Option<MembersFile>,
+    adapt_setup: Box<dyn FnOnce(ClientSetup) -> ClientSetup + Send + Sync>,
     client: PhantomData<fn() -> C>,
 }
 
@@ -92,6 +93,7 @@ impl<C> ClientBuilder<C> {
             client_id: None,
             keys: None,
             in_process: None,
+            adapt_setup: Box::new(|setup| setup),
             client: PhantomData,
         }
     }
@@ -112,6 +114,15 @@ impl<C> ClientBuilder<C> {
     #[doc(hidden)]
     pub fn client_id(self, client_id: ClientId) -> Self {
         Self { client_id: Some(client_id), ..self }
+    }
+
+    /// Changes the settings of the session, for a client with a special purpose.
+    #[doc(hidden)]
+    pub fn adapt_setup(
+        self,
+        adapt: impl FnOnce(ClientSetup) -> ClientSetup + Send + Sync + 'static,
+    ) -> Self {
+        Self { adapt_setup: Box::new(adapt), ..self }
     }
 
     /// Uses keys that [`KeyFile::reload`] can change while the client runs.
@@ -138,6 +149,7 @@ impl<C> ClientBuilder<C> {
             keys,
             in_process,
             members_file: self.members_file,
+            adapt_setup: self.adapt_setup,
             client: PhantomData,
         }
     }
@@ -176,24 +188,16 @@ impl<C> ClientBuilder<C> {
         let transport = AnyTransport::open(&clock, options, waker).map_err(ConnectError::System)?;
 
         let client = client_id.map_or_else(|| clock.new_id(), Ok).map_err(ConnectError::System)?;
+        let replicas = vec![None; config.addresses().len()];
         let setup = ClientSetup {
-            client,
-            incarnation: 0,
-            codec: config.codec(service),
-            replicas: vec![None; config.addresses().len()],
             retry_after: config.retry_after(),
             give_up_after: timeout.unwrap_or(REQUEST_TIMEOUT),
+            allows_for_distance: timeout.is_none(),
             update_copies: config.client.update_copies,
+            ..ClientSetup::new(client, config.codec(service), replicas)
         };
 
-        let mut session = Session::new(setup, config.membership().zero());
-        session.set_kind(SessionKind::Own);
-        if timeout.is_none() {
-            session.allow_for_distance();
-        }
-        session.build_on_latest(true);
-        session.begin_at_nearest();
-        session.share();
+        let mut session = Session::new((self.adapt_setup)(setup), config.membership().zero());
         if let Some(token) = token {
             session.merge_token(&token).map_err(ConnectError::Token)?;
         }
@@ -213,18 +217,20 @@ pub(super) fn open_sender(
     waker: Waker,
 ) -> io::Result<QuicConnection> {
     let session = &client.session;
-    let mut setup = session.setup();
     let is_ipv6 = client.lookups.is_ipv6;
     let Addresses { clock, mut lookups, found } = Addresses::look_up(config);
     lookups.is_ipv6 = is_ipv6;
 
     let options = ClientOptions { is_ipv6, is_async: true, ..settings::client_options(config)? };
     let transport = AnyTransport::open(&clock, options, Some(waker))?;
-    setup.client = clock.new_id()?;
+    let setup = ClientSetup {
+        client: clock.new_id()?,
+        kind: session.kind(),
+        begins_at_nearest: true,
+        ..session.setup().sequential()
+    };
 
     let mut connection = Connection::new(setup, transport, clock);
-    connection.session.begin_at_nearest();
-    connection.session.set_kind(session.kind());
     connection.continue_lookups(lookups, found);
     connection.set_route(session.route());
     if let Some(replica) = session.preferred() {

@@ -110,11 +110,6 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.session.prefer(replica);
     }
 
-    /// See [`Session::build_on_latest`]. A client from `connect` begins with `true`.
-    pub fn build_on_latest(&mut self, builds_on_latest: bool) {
-        self.session.build_on_latest(builds_on_latest);
-    }
-
     /// Returns the timestamp of all updates that the session has seen.
     pub fn seen(&self) -> &Timestamp {
         self.session.seen()

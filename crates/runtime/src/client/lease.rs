@@ -3,7 +3,7 @@
 use super::{Client, ClientClock, ConnectError};
 use chinwag_node::{
     client::{
-        Acknowledged, ClientError, Scope, Session,
+        Acknowledged, ClientError, ClientSetup, Scope,
         lease::{Acquisition, AcquisitionStep, HeldLease, LeaseFailure, LeaseRequest},
     },
     config::Config,
@@ -151,15 +151,14 @@ impl Lease {
         ttl: Duration,
         wait: Option<Duration>,
     ) -> Result<Self, LeaseError> {
-        let renewer = Client::connect(config).await?;
         let kind = client.connection.with_session(|session| session.kind());
-        renewer.connection.with_session(|session| session.set_kind(kind));
-        renewer.connection().with_session(Session::replace_only_seen);
+        let builder = Client::builder(config);
+        let builder = builder.adapt_setup(move |setup| ClientSetup { kind, ..setup.for_lease() });
+        let renewer = builder.connect().await?;
         continue_after(&renewer, client)?;
 
         // Contact the cluster first, or a wrong config file would look like a lock that is never free.
         renewer.connection.catch_up(Some(Order::Forced), Scope::Nearest).await?;
-        renewer.connection.with_session(|session| session.build_on_latest(false));
 
         let clock = ClientClock::from_config(config);
         let mut acquisition = new_acquisition(&clock, key, ttl, wait)?;

@@ -26,7 +26,7 @@ use crate::{
 use axum::{extract::State, http::StatusCode};
 use chinwag_node::{
     client::{
-        ClientError, KnownConfiguration, Operation, Output, Scope, SessionKind,
+        ClientError, KnownConfiguration, Operation, Output, Scope,
         pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
     },
     config::Config,
@@ -398,10 +398,10 @@ impl Sessions {
     /// Opens a session outside the pool.
     pub async fn connect(&self) -> Result<AsyncConnection, ConnectError> {
         let builder = ClientBuilder::new(self.service, &self.config).keys(self.credentials.keys());
+        let member = self.member;
+        let builder = builder.adapt_setup(move |setup| setup.for_pool(member));
         let client = AsyncConnection::connect(builder.in_process(self.in_process.clone())).await?;
-        client.with_session(|session| session.set_kind(SessionKind::Lent));
-        if let Some(member) = self.member {
-            client.with_session(|session| session.bind_to_member(member));
+        if member.is_some() {
             return Ok(client);
         }
 

@@ -53,18 +53,18 @@ impl ClientProcess {
         self.address = client_address(self.client, self.moves);
     }
 
-    /// Returns the settings for this client's session.
+    /// Returns the settings for this client's session. It is sequential, because the checker demands that
+    /// requests take effect in the order of the program.
     pub fn setup(&self, plan: &Plan, config: &ClusterConfig) -> ClientSetup {
         let membership = config.membership;
         let address = |id| membership.is_member(id).then(|| node_address(id));
+        let replicas = membership.entries().map(address).collect();
         ClientSetup {
-            client: ClientId(self.client.into()),
             incarnation: self.incarnation,
-            codec: config.codec(),
-            replicas: membership.entries().map(address).collect(),
             retry_after: RETRY_AFTER,
             give_up_after: TIMEOUTS[usize::from(self.client) % TIMEOUTS.len()],
             update_copies: plan.settings.copies as u16,
+            ..ClientSetup::new(ClientId(self.client.into()), config.codec(), replicas).sequential()
         }
     }
 

@@ -6,7 +6,7 @@
 use super::{EndToEnd, connection::Connection};
 use crate::{end_to_end::ledger::First, outcome::Feature, random::Random};
 use chinwag_node::{
-    client::{ClientError, Operation, Output, Route, SessionKind, TIMEOUT_ROUND_TRIPS},
+    client::{ClientError, Operation, Output, Route, TIMEOUT_ROUND_TRIPS},
     protocol::ErasedQuery,
 };
 use chinwag_proto::causal::ReplicaId;
@@ -37,8 +37,6 @@ impl EndToEnd {
         let (name, member) = random.pick(&members);
         let machine = self.cluster.node_of(member).id;
         let mut client = Connection::open(&mut self.cluster, 0);
-        client.session.set_kind(SessionKind::Own);
-        client.session.allow_for_distance();
         client.session.set_route(Route::Only(name.id));
 
         for other in 0..self.cluster.nodes.len() as u16 {

@@ -3,37 +3,43 @@
 
 use super::Replicas;
 use crate::{
-    cluster::{clients::ClientProcess, node_address},
+    cluster::node_address,
     machine::{ClusterConfig, Node},
     plan::STORE,
 };
 use chinwag_model_catalogue::model::ServiceKind;
 use chinwag_node::{
     client::{
-        ClientError, ClientSetup, Operation, OperationId, Output, Session,
-        pool::{ANSWER_TIMEOUT, Reusable},
+        ClientError, ClientSetup, Completion, Operation, OperationId, Output, Session, SessionKind,
+        pool::Reusable,
     },
     protocol::ServiceVTable,
     wire::{Codec, Packet, SessionToken},
 };
 use chinwag_proto::{
-    Message,
+    Message, Refusal,
     causal::{ClientId, ReplicaId, RequestId},
     membership::Membership,
 };
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+
+/// Returns the kind of session for the subscriber or lock holder with this number. The second one keeps its
+/// dependencies, like a program that has passed a token, so that the oracle sees why it is refused.
+pub(super) fn session_kind(number: u16) -> SessionKind {
+    if number == 1 { SessionKind::Named } else { SessionKind::Own }
+}
 
 /// The result of an operation of a session.
 pub(super) type Completed = Result<Output, ClientError>;
 
-/// A session that runs one operation at a time. Like the session of a real program, it reads its socket and
-/// its clock only during an operation.
+/// A session and its socket. Like the session of a real program, it reads its socket and its clock only
+/// during an operation.
 pub(super) struct Connection {
     pub session: Session,
     id: ClientId,
     address: SocketAddr,
-    /// The operation in progress.
-    running: Option<OperationId>,
+    /// The operations in progress.
+    open: BTreeSet<OperationId>,
     /// The error of an operation that could not begin.
     rejected: Option<ClientError>,
     /// The time of the last input.
@@ -53,6 +59,8 @@ pub(super) struct UpdateAttempts {
     pub is_checked: bool,
     /// Whether an attempt began although an earlier one had not been refused, as happens after a timeout.
     pub have_overlapped: bool,
+    /// Whether a replica has refused this or any earlier update as outside its deduplication window.
+    has_left_window: bool,
 }
 
 impl UpdateAttempts {
@@ -65,29 +73,35 @@ impl UpdateAttempts {
         match message {
             Message::Update(update) => {
                 if self.id != Some(update.id) {
-                    *self = Self { id: Some(update.id), ..Self::default() };
+                    let has_left_window = self.has_left_window;
+                    *self = Self { id: Some(update.id), has_left_window, ..Self::default() };
                 }
                 self.is_checked |= header.is_checked;
                 self.have_overlapped |= self.refused < self.sent;
                 self.sent += 1;
             }
-            Message::Refused { id, .. } if self.id == Some(id) => self.refused += 1,
+            Message::Refused { id, reason } => {
+                self.refused += u32::from(self.id == Some(id));
+                self.has_left_window |= matches!(reason, Refusal::OutsideWindow { .. });
+            }
             _ => {}
         }
     }
 }
 
 impl Connection {
-    /// Opens a new session on this machine.
+    /// Opens a new session on this machine, with the settings that a program gets by default.
     pub fn open(cluster: &mut Replicas, machine: u16) -> Self {
-        Self::open_with(cluster, machine, cluster.config.service)
+        Self::open_with(cluster, machine, cluster.config.service, |setup| setup)
     }
 
-    /// Opens a new session for a program that was built with this version of the service.
+    /// Opens a new session for a program that was built with this version of the service, and that changes
+    /// the default settings with `adapt`.
     pub fn open_with(
         cluster: &mut Replicas,
         machine: u16,
         service: &'static ServiceVTable,
+        adapt: impl FnOnce(ClientSetup) -> ClientSetup,
     ) -> Self {
         // The clients' config file lists the founding members. The operator updates it only when none of them
         // is a running member any more.
@@ -113,7 +127,7 @@ impl Connection {
         }
 
         let config = ClusterConfig { service, membership, ..cluster.config };
-        Self::with_list(cluster, machine, config, listed)
+        Self::with_list(cluster, machine, config, listed, adapt)
     }
 
     /// Opens a new session that reaches the cluster only through the member on this machine.
@@ -121,9 +135,7 @@ impl Connection {
         let count = cluster.config.membership.replicas.max(member.0 + 1);
         let listed = vec![ReplicaId(machine); count.into()];
         let config = ClusterConfig { membership: Membership::new(count), ..cluster.config };
-        let mut connection = Self::with_list(cluster, machine, config, listed);
-        connection.session.bind_to_member(member);
-        connection
+        Self::with_list(cluster, machine, config, listed, |setup| setup.for_pool(Some(member)))
     }
 
     /// Opens a session on `machine` whose config file lists the replicas on the machines `listed`.
@@ -132,30 +144,24 @@ impl Connection {
         machine: u16,
         config: ClusterConfig,
         listed: Vec<ReplicaId>,
+        adapt: impl FnOnce(ClientSetup) -> ClientSetup,
     ) -> Self {
         let (id, address) = cluster.open_socket(machine);
+        let replicas = listed.into_iter().map(|id| Some(node_address(id))).collect();
         let setup = ClientSetup {
-            client: id,
-            give_up_after: ANSWER_TIMEOUT,
-            replicas: listed.into_iter().map(|id| Some(node_address(id))).collect(),
-            ..ClientProcess::new(machine).setup(&cluster.plan, &config)
+            update_copies: cluster.plan.settings.copies as u16,
+            // The ledger cannot pass on this constant of the service that it wraps.
+            replaces_latest: [STORE, ServiceKind::Registers].contains(&cluster.plan.service),
+            ..ClientSetup::new(id, config.codec(), replicas)
         };
-
-        let mut session = Session::new(setup, config.membership.zero());
-        // Fetch the latest timestamp before the first update. Only the store and the registers also need that
-        // before later updates.
-        session.build_on_latest(true);
-        session.begin_at_nearest();
-        if ![STORE, ServiceKind::Registers].contains(&cluster.plan.service) {
-            session.replace_only_seen();
-        }
+        let session = Session::new(adapt(setup), config.membership.zero());
 
         let now = Duration::from_micros(cluster.now);
         Self {
             session,
             id,
             address,
-            running: None,
+            open: BTreeSet::new(),
             rejected: None,
             now,
             attempts: UpdateAttempts::default(),
@@ -163,8 +169,35 @@ impl Connection {
         }
     }
 
-    /// Begins an operation, whose result comes from [`Connection::poll`].
+    /// Begins the only operation, whose result comes from [`Connection::poll`].
     pub fn submit(&mut self, cluster: &mut Replicas, operation: Operation) {
+        self.rejected = self.begin(cluster, operation).err();
+    }
+
+    /// Handles the messages and timers, and returns the result of the only operation if it has ended.
+    pub fn poll(&mut self, cluster: &mut Replicas) -> Option<Completed> {
+        if let Some(error) = self.rejected.take() {
+            return Some(Err(error));
+        }
+        Some(self.poll_completion(cluster)?.result)
+    }
+
+    /// Gives up the only operation, and ignores its result.
+    pub fn cancel(&mut self, cluster: &Replicas) {
+        self.rejected = None;
+        self.now = Duration::from_micros(cluster.now);
+        if let Some(id) = self.open.pop_first() {
+            self.cancel_operation(cluster, id);
+            self.session.poll_completion().expect("a cancelled operation ends immediately");
+        }
+    }
+
+    /// Begins an operation beside the open ones. Its result comes from [`Connection::poll_completion`].
+    pub fn begin(
+        &mut self,
+        cluster: &mut Replicas,
+        operation: Operation,
+    ) -> Result<OperationId, ClientError> {
         self.now = Duration::from_micros(cluster.now);
         if matches!(operation, Operation::CatchUp(..) | Operation::Synchronize)
             || self.session.expects_messages()
@@ -172,18 +205,16 @@ impl Connection {
             self.receive(cluster);
         }
 
-        match self.session.submit(self.now, operation) {
-            Ok(id) => self.running = Some(id),
-            Err(error) => self.rejected = Some(error),
-        }
+        let id = self.session.submit(self.now, operation)?;
+        self.open.insert(id);
+        Ok(id)
     }
 
-    /// Handles the messages and timers, and returns the result of the operation if it has ended.
-    pub fn poll(&mut self, cluster: &mut Replicas) -> Option<Completed> {
-        if let Some(error) = self.rejected.take() {
-            return Some(Err(error));
+    /// Handles the messages and timers, and returns the next operation that has ended.
+    pub fn poll_completion(&mut self, cluster: &mut Replicas) -> Option<Completion> {
+        if self.open.is_empty() {
+            return None;
         }
-        let running = self.running?;
 
         self.receive(cluster);
         if self.session.next_deadline().is_some_and(|deadline| deadline <= self.now) {
@@ -196,9 +227,14 @@ impl Connection {
         }
 
         let completion = self.session.poll_completion()?;
-        assert_eq!(completion.id, running, "a session completes only the submitted operation");
-        self.running = None;
-        Some(completion.result)
+        assert!(self.open.remove(&completion.id), "a session completes only open operations");
+        Some(completion)
+    }
+
+    /// Gives up an operation, as dropping its future does.
+    pub fn cancel_operation(&mut self, cluster: &Replicas, id: OperationId) {
+        self.now = Duration::from_micros(cluster.now);
+        self.session.cancel(self.now, id);
     }
 
     /// Handles the messages that wait in the socket.
@@ -207,16 +243,6 @@ impl Connection {
         while let Some((from, bytes)) = cluster.receive(self.address) {
             self.attempts.note(&self.codec, &bytes);
             self.session.handle_message_from(self.now, from, &bytes);
-        }
-    }
-
-    /// Gives up the running operation, as dropping its future does.
-    pub fn cancel(&mut self, cluster: &Replicas) {
-        self.now = Duration::from_micros(cluster.now);
-        self.rejected = None;
-        if let Some(running) = self.running.take() {
-            self.session.cancel(self.now, running);
-            self.session.poll_completion().expect("a cancelled operation ends immediately");
         }
     }
 
@@ -241,12 +267,20 @@ impl Connection {
         self.attempts
     }
 
+    /// Returns whether a replica has ever refused an update as outside its deduplication window.
+    pub fn has_left_window(&self) -> bool {
+        self.attempts.has_left_window
+    }
+
     pub fn is_idle(&self) -> bool {
-        self.running.is_none() && self.rejected.is_none()
+        self.open.is_empty() && self.rejected.is_none()
     }
 
     pub fn next_deadline(&self) -> Option<u64> {
-        let deadline = self.running.and(self.session.next_deadline())?;
+        if self.open.is_empty() {
+            return None;
+        }
+        let deadline = self.session.next_deadline()?;
         u64::try_from(deadline.as_nanos().div_ceil(1_000)).ok()
     }
 

@@ -16,7 +16,7 @@ use crate::{
 };
 use chinwag_node::{
     client::{
-        CausalContext, ClientError, Operation, Output, Scope, SessionKind, TokenReuse,
+        CausalContext, ClientError, Operation, Output, Scope, TokenReuse,
         pool::{
             ApiRequest, Pool, Preparation, SharedCatchUp, TokenSource, parse_idempotency_key,
             reveals_data,
@@ -208,9 +208,11 @@ impl Gateway {
 
         let mut connection = match self.member {
             Some((name, _)) => Connection::open_in_member(cluster, self.number, name.id),
-            None => Connection::open(cluster, self.number),
+            None => {
+                let service = cluster.config.service;
+                Connection::open_with(cluster, self.number, service, |setup| setup.for_pool(None))
+            }
         };
-        connection.session.set_kind(SessionKind::Lent);
         // Gateways with even numbers prefer one replica, as if they ran beside it.
         if self.member.is_none() && self.number.is_multiple_of(2) {
             connection.session.prefer(ReplicaId(self.number % cluster.config.membership.replicas));

@@ -8,7 +8,12 @@
 //! *worker* (`worker.rs`), which sends one write with that guard. An `Entry` is an update of the service in
 //! `ledger.rs`.
 
-use super::{Replicas, connection::Connection, oracle::Oracle, worker::Worker};
+use super::{
+    Replicas,
+    connection::{Connection, session_kind},
+    oracle::Oracle,
+    worker::Worker,
+};
 use crate::{
     end_to_end::ledger::{Entry, Ledger},
     outcome::Feature,
@@ -18,7 +23,7 @@ use crate::{
 use chinwag_model_catalogue::store::LOCK;
 use chinwag_node::{
     client::{
-        Acknowledged, ClientError, Operation, Output,
+        Acknowledged, ClientError, ClientSetup, Operation, Output,
         lease::{Acquisition, AcquisitionStep, HeldLease, LeaseRequest},
     },
     protocol::DurableState,
@@ -192,8 +197,12 @@ impl Holder {
         let ttl = Duration::from_millis(cluster.plan.settings.lease_ms);
         let acquisition =
             Acquisition::new(instant(cluster), LOCK, name, ttl, Some(ACQUIRE_TIMEOUT));
-        let mut connection = Connection::open(cluster, self.number % GATEWAYS_MAX);
-        connection.session.replace_only_seen();
+        let adapt = |setup| ClientSetup {
+            kind: session_kind(self.number),
+            ..ClientSetup::for_lease(setup)
+        };
+        let machine = self.number % GATEWAYS_MAX;
+        let connection = Connection::open_with(cluster, machine, cluster.config.service, adapt);
         let stage =
             Stage::Acquiring { acquisition, before: Baseline::default(), watch_until: None };
         Some(Lease { connection, stage, request: None })

@@ -8,6 +8,7 @@
 //! - `user.rs` sends HTTP requests to the servers in `gateway.rs`.
 //! - `subscriber.rs`, `writer.rs`, `holder.rs` and `worker.rs` watch, write, take a lock, and write under
 //!   that lock. Like the gateways, they reach the cluster through `connection.rs`.
+//! - `tasks.rs` keeps several requests of one session open.
 //! - `operator.rs` reconfigures and repairs the cluster, with commands that run in `console.rs`.
 //! - `ledger.rs` is the replicated service, and `availability.rs` is the last check of a run.
 
@@ -20,6 +21,7 @@ pub mod ledger;
 mod operator;
 mod oracle;
 mod subscriber;
+mod tasks;
 mod user;
 mod worker;
 mod writer;
@@ -37,7 +39,7 @@ use crate::{
     run::{self, Simulation},
     seeded_bugs::SimulatedBug,
 };
-use chinwag_node::client::{self, ClientError, Route};
+use chinwag_node::client::{self, ClientError, ClientSetup, Route};
 use chinwag_proto::causal::ReplicaId;
 use chinwag_service::store::StoreOp;
 use connection::{Completed, Connection};
@@ -47,6 +49,7 @@ use operator::Operator;
 use oracle::Oracle;
 use std::collections::VecDeque;
 use subscriber::Subscriber;
+use tasks::Tasks;
 use user::User;
 use writer::Writer;
 
@@ -67,6 +70,7 @@ pub struct EndToEnd {
     subscribers: Vec<Subscriber>,
     holders: Vec<Holder>,
     writers: Vec<Writer>,
+    shared_clients: Vec<Tasks>,
     operator: Operator,
     /// Whether the users have begun their last requests, which must succeed.
     has_probed: bool,
@@ -107,6 +111,9 @@ impl EndToEnd {
                 .collect(),
             holders: (0..holders as u16).map(|number| Holder::new(number, plan)).collect(),
             writers: (0..writers as u16).map(|number| Writer::new(number, &mut cluster)).collect(),
+            shared_clients: (0..plan.settings.shared_clients as u16)
+                .map(|number| Tasks::new(number, &mut cluster))
+                .collect(),
             operator: Operator::new(plan),
             has_probed: false,
             operations: operations.into(),
@@ -138,11 +145,11 @@ impl EndToEnd {
     /// Sends an update of the store to this replica. Returns whether it took effect, if that is known.
     pub fn update(&mut self, replica: ReplicaId, op: StoreOp) -> Option<bool> {
         self.oracle.now = self.cluster.now;
-        let mut connection = Connection::open(&mut self.cluster, 0);
+        let is_lock = matches!(op, StoreOp::Lock { .. });
+        let adapt = |setup: ClientSetup| if is_lock { setup.for_lease() } else { setup };
+        let service = self.cluster.config.service;
+        let mut connection = Connection::open_with(&mut self.cluster, 0, service, adapt);
         connection.session.set_route(Route::Only(replica));
-        if matches!(op, StoreOp::Lock { .. }) {
-            connection.session.replace_only_seen();
-        }
 
         let entry = self.oracle.new_lock_update(op);
         let result = self.call(&mut connection, client::Operation::Update(entry.clone().erased()));
@@ -218,6 +225,9 @@ impl EndToEnd {
         for writer in &mut self.writers {
             writer.poll(cluster, oracle);
         }
+        for tasks in &mut self.shared_clients {
+            tasks.poll(cluster, oracle);
+        }
 
         if let Some(violation) = oracle.take_violation() {
             cluster.fail(violation);
@@ -247,6 +257,7 @@ impl EndToEnd {
             .chain(subscribers)
             .chain(holders)
             .chain(self.writers.iter().map(Writer::next_deadline))
+            .chain(self.shared_clients.iter().map(Tasks::next_deadline))
             .flatten()
             .min()
     }
@@ -334,6 +345,9 @@ impl Simulation for EndToEnd {
         while !self.faults.is_empty() && run::advance(self, u64::MAX) {}
         for writer in self.writers.drain(..) {
             writer.close(&mut self.cluster);
+        }
+        for tasks in self.shared_clients.drain(..) {
+            tasks.close(&mut self.cluster);
         }
         self.cluster.end_faults();
         operator::end_faults(self);

@@ -4,14 +4,19 @@
 //! A replica serves only subscribers with its own version of the service, so each restart uses the newest
 //! version that any replica has.
 
-use super::{Replicas, connection::Connection, operator::newest_version, oracle::Oracle};
+use super::{
+    Replicas,
+    connection::{Connection, session_kind},
+    operator::newest_version,
+    oracle::Oracle,
+};
 use crate::{
     end_to_end::ledger::{First, Second, Tags, Versioned},
     outcome::Feature,
     plan::GATEWAYS_MAX,
 };
 use chinwag_node::{
-    client::{ClientError, Operation},
+    client::{ClientError, ClientSetup, Operation},
     protocol::ErasedQuery,
     wire::{Notification, NotificationKind, Since, WatchCursor},
 };
@@ -25,6 +30,8 @@ pub(super) struct Subscriber {
     /// The version of the service in the running process.
     version: u32,
     cursor: Option<WatchCursor>,
+    /// Whether the running process has received `cursor`, and not an earlier one.
+    has_own_cursor: bool,
     /// The updates that the last answer reflected, if there was one.
     seen: Option<Tags>,
     /// The subscriber does nothing before this time.
@@ -35,7 +42,15 @@ impl Subscriber {
     pub fn new(number: u16, cluster: &mut Replicas) -> Self {
         let connection = subscribe(cluster, number, Since::Now);
         let version = newest_version(cluster).version;
-        Self { number, connection, version, cursor: None, seen: None, paused_until: 0 }
+        Self {
+            number,
+            connection,
+            version,
+            cursor: None,
+            has_own_cursor: false,
+            seen: None,
+            paused_until: 0,
+        }
     }
 
     /// Ends the process. Another one continues from the last cursor after a pause.
@@ -46,6 +61,7 @@ impl Subscriber {
         }
         let connection = subscribe(cluster, self.number, since);
         std::mem::replace(&mut self.connection, connection).close(cluster);
+        self.has_own_cursor = false;
         self.version = newest_version(cluster).version;
         self.paused_until = cluster.now + pause_ms * 1_000;
     }
@@ -82,6 +98,11 @@ impl Subscriber {
                     self.seen = None;
                     self.restart(cluster, RETRY_PAUSE / 1_000);
                 }
+                // The subscription starts over, unless it is still at the cursor of an earlier process.
+                Err(ClientError::SessionLost { .. }) if self.has_own_cursor => {
+                    self.cursor = None;
+                    self.seen = None;
+                }
                 Err(_) => self.paused_until = cluster.now + RETRY_PAUSE,
                 Ok(None) => panic!("the wait for a notification ends without one"),
             }
@@ -109,6 +130,7 @@ impl Subscriber {
             self.seen = Some(answer.applied);
         }
         self.cursor = Some(notification.cursor);
+        self.has_own_cursor = true;
     }
 
     /// Restarts the process with an updated config file, if it knows no present member.
@@ -145,7 +167,8 @@ fn subscribe(cluster: &mut Replicas, number: u16, since: Since) -> Connection {
         ErasedQuery::new::<Second>(number.into())
     };
 
-    let mut connection = Connection::open_with(cluster, GATEWAYS_MAX + number, service);
+    let adapt = |setup| ClientSetup { kind: session_kind(number), ..setup };
+    let mut connection = Connection::open_with(cluster, GATEWAYS_MAX + number, service, adapt);
     connection.session.subscribe(&query, since).expect("the cluster has issued the cursor");
     connection
 }

@@ -13,7 +13,7 @@ use crate::{
     outcome::Feature,
     random::Random,
 };
-use chinwag_node::client::{Operation, SessionKind};
+use chinwag_node::client::Operation;
 
 /// The possible pauses between two writes, in milliseconds. Only the longest lets the session become idle.
 const PAUSES_MS: [u64; 5] = [0, 0, 10, 60, 1_500];
@@ -35,8 +35,7 @@ struct Call {
 
 impl Writer {
     pub fn new(number: u16, cluster: &mut Replicas) -> Self {
-        let mut connection = Connection::open(cluster, number);
-        connection.session.set_kind(SessionKind::Own);
+        let connection = Connection::open(cluster, number);
         let random = Random::from_seeds(&[cluster.plan.seed, number.into(), 0xc4ec]);
         Self { connection, random, writes_at: 1_000_000, call: None, earlier: Tags::default() }
     }

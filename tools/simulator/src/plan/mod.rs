@@ -137,6 +137,8 @@ settings! {
     member_apis: 0..=3;
     /// The number of programs that write to the store in bursts, each with a session of its own.
     writers: 0..=3;
+    /// The number of programs whose tasks share one session, and so keep several requests open.
+    shared_clients: 0..=3;
     /// If 1, an end-to-end run has some ordered (forced or immediate) updates, whatever its service is.
     ordered: 0..=1;
 }

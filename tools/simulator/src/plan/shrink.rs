@@ -96,7 +96,7 @@ impl Shrinker {
 
     /// Tries the simplest value of each setting, and then an earlier end of the faults.
     fn simplify_settings(&mut self) {
-        const SIMPLER: [(&str, u64); 20] = [
+        const SIMPLER: [(&str, u64); 21] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
@@ -113,6 +113,7 @@ impl Shrinker {
             ("holders", 0),
             ("member_apis", 0),
             ("writers", 0),
+            ("shared_clients", 0),
             ("ordered", 0),
             ("backlog", 0),
             ("audit_s", 0),

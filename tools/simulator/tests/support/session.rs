@@ -16,8 +16,7 @@ use std::time::Duration;
 pub fn bound_session<S: Service>(cluster: &SharedCluster<S>) -> (Session, Socket<S>) {
     let (mut setup, socket) = cluster.socket(0);
     setup.replicas.fill(Some(node_address(ReplicaId(1))));
-    let mut session = Session::new(setup, Timestamp::zero(3));
-    session.bind_to_member(ReplicaId(1));
+    let mut session = Session::new(setup.for_pool(Some(ReplicaId(1))), Timestamp::zero(3));
     session.set_timeout(REQUEST_TIMEOUT);
     (session, socket)
 }

@@ -73,6 +73,7 @@ impl Dispatcher {
         let mut front_end =
             FrontEnd::new(setup.client, setup.incarnation.into(), membership, Routing::Any);
         front_end.copies = setup.update_copies.clamp(1, COPIES_MAX);
+        front_end.is_shared = setup.is_shared;
 
         Self {
             state: front_end.start(seen),
@@ -125,11 +126,6 @@ impl Dispatcher {
     /// Returns whether a request in flight was sent to this replica.
     pub fn awaits_reply_from(&self, replica: Contact) -> bool {
         self.attempts.values().any(|attempts| attempts.receivers().any(|to| to == replica))
-    }
-
-    /// Marks the session as shared by several callers, whose requests do not wait for each other.
-    pub fn share(&mut self) {
-        self.front_end.is_shared = true;
     }
 
     pub(super) fn is_shared(&self) -> bool {

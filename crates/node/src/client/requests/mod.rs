@@ -70,17 +70,10 @@ pub(super) struct Requests {
     catch_up_serves: Option<OperationId>,
     /// Whether the latest catch-up has succeeded, and is usable for updates.
     has_caught_up: bool,
-    /// Whether the first update of a session that has seen nothing catches up with the nearby members.
-    builds_on_latest: bool,
     /// Whether the session has finished any catch-up since its last restart.
     has_ever_caught_up: bool,
-    kind: SessionKind,
-    /// Whether each update catches up with the nearest replica, or is checked by it.
-    replaces_latest: bool,
     /// The replica to which checked updates can go.
     recent: Option<RecentReplica>,
-    /// Whether the timeouts of further operations grow with the round trip.
-    allows_for_distance: bool,
     /// The identifier of the session's next request, saved while a keyed update uses the identifier of its
     /// key.
     own_id: Option<RequestId>,
@@ -148,11 +141,7 @@ impl Requests {
             catch_up: None,
             catch_up_serves: None,
             has_caught_up: false,
-            builds_on_latest: false,
             has_ever_caught_up: false,
-            kind: SessionKind::Named,
-            replaces_latest: setup.codec.service.replaces_latest,
-            allows_for_distance: false,
             own_id: None,
             token_period: 0,
             token_time: TokenTime::default(),
@@ -175,12 +164,8 @@ impl Requests {
         self.open.len()
     }
 
-    pub fn kind(&self) -> SessionKind {
-        self.kind
-    }
-
-    pub fn set_kind(&mut self, kind: SessionKind) {
-        self.kind = kind;
+    pub fn held_count(&self) -> usize {
+        self.held.len() + self.held_ordered.len()
     }
 
     /// Returns whether an operation is open that can report the loss of the session.
@@ -193,39 +178,22 @@ impl Requests {
         self.dispatcher.has_update() || self.catch_up.as_ref().is_some_and(CatchUp::is_for_update)
     }
 
-    pub fn build_on_latest(&mut self, builds_on_latest: bool) {
-        self.builds_on_latest = builds_on_latest;
-    }
-
     /// Lets the next update catch up, and so select its replica again.
     pub fn forget_replica(&mut self) {
         self.recent = None;
     }
 
-    /// Turns off the catch-up before each update, so that updates replace only what the session has seen.
-    pub fn replace_only_seen(&mut self) {
-        self.replaces_latest = false;
-    }
-
-    pub fn allow_for_distance(&mut self, allows_for_distance: bool) {
-        self.allows_for_distance = allows_for_distance;
-    }
-
-    /// Returns the time that is added to the timeout of a new operation for network latency.
-    pub fn allowance(&self, replicas: &Replicas) -> Duration {
-        if self.allows_for_distance { latency_allowance(replicas) } else { Duration::ZERO }
-    }
-
     /// Returns whether an update would have to catch up first.
-    pub fn needs_catch_up(&self) -> bool {
-        self.builds_on_latest && self.seen().weight() == 0 && !self.dispatcher.has_update()
+    pub fn needs_catch_up(&self, setup: &ClientSetup) -> bool {
+        setup.builds_on_latest && self.seen().weight() == 0 && !self.dispatcher.has_update()
     }
 
     /// Returns whether a query would have to catch up first. It does not if the caller has passed a token or
     /// chosen a replica, because that already determines what the answer must reflect.
-    fn query_needs_catch_up(&self, replicas: &Replicas) -> bool {
-        let is_unconstrained = self.kind == SessionKind::Own && replicas.route() == Route::Fastest;
-        is_unconstrained && !self.has_ever_caught_up && self.needs_catch_up()
+    fn query_needs_catch_up(&self, cx: &SessionParts<'_>) -> bool {
+        let is_unconstrained =
+            cx.setup.kind == SessionKind::Own && cx.replicas.route() == Route::Fastest;
+        is_unconstrained && !self.has_ever_caught_up && self.needs_catch_up(cx.setup)
     }
 
     /// Returns what another session of this process needs to continue from this one.
@@ -297,13 +265,13 @@ impl Requests {
         if self.dispatcher.is_shared()
             && self.catch_up.is_some()
             && matches!(request, Request::Query(_))
-            && !self.query_needs_catch_up(cx.replicas)
+            && !self.query_needs_catch_up(cx)
         {
-            self.register(id, Kind::Plain, Some(cx.deadline()));
+            self.register(cx, id, Kind::Plain, Some(cx.deadline()));
             self.submit_or_hold(cx, id, request);
             return Ok(());
         }
-        self.enqueue(id, Task::Send(request), Kind::Plain, Some(cx.deadline()))
+        self.enqueue(cx, id, Task::Send(request), Kind::Plain, Some(cx.deadline()))
     }
 
     pub fn submit_persistent(
@@ -313,7 +281,7 @@ impl Requests {
         op: ErasedOp,
     ) -> Result<(), ClientError> {
         Self::check_op(cx.setup.codec, &op)?;
-        self.enqueue(id, Task::Send(Request::Update(op)), Kind::Persistent, None)
+        self.enqueue(cx, id, Task::Send(Request::Update(op)), Kind::Persistent, None)
     }
 
     /// Sends an update with an idempotency key, without catching up.
@@ -340,10 +308,10 @@ impl Requests {
 
         self.dispatcher.restart(keyed_id, self.seen().clone());
         self.own_id = Some(own_id);
-        self.register(id, Kind::Plain, Some(cx.deadline()));
+        self.register(cx, id, Kind::Plain, Some(cx.deadline()));
 
         let label = UpdateLabel { period: self.token_period, time_ms };
-        let is_checked = reuse.is_checked && self.replaces_latest;
+        let is_checked = reuse.is_checked && cx.setup.replaces_latest;
         let check = if is_checked { CheckState::Wanted } else { CheckState::Off };
         self.dispatcher.submit_keyed(cx, id, op, label, check);
         Ok(())
@@ -356,7 +324,7 @@ impl Requests {
         order: Option<Order>,
         scope: Scope,
     ) -> Result<(), ClientError> {
-        self.enqueue(id, Task::CatchUp(order, scope), Kind::Plain, Some(cx.deadline()))
+        self.enqueue(cx, id, Task::CatchUp(order, scope), Kind::Plain, Some(cx.deadline()))
     }
 
     pub fn submit_synchronize(
@@ -364,7 +332,7 @@ impl Requests {
         cx: &SessionParts<'_>,
         id: OperationId,
     ) -> Result<(), ClientError> {
-        self.enqueue(id, Task::Synchronize, Kind::Fence, Some(cx.deadline()))
+        self.enqueue(cx, id, Task::Synchronize, Kind::Fence, Some(cx.deadline()))
     }
 
     pub fn submit_flush(
@@ -372,21 +340,23 @@ impl Requests {
         cx: &SessionParts<'_>,
         id: OperationId,
     ) -> Result<(), ClientError> {
-        self.enqueue(id, Task::Flush, Kind::Flush, Some(cx.deadline()))
+        self.enqueue(cx, id, Task::Flush, Kind::Flush, Some(cx.deadline()))
     }
 
     pub fn submit_status(
         &mut self,
+        cx: &SessionParts<'_>,
         id: OperationId,
         replicas: Option<Vec<ReplicaId>>,
         deadline: Duration,
     ) -> Result<(), ClientError> {
         let task = Task::Status(StatusRound::new(replicas, deadline));
-        self.enqueue(id, task, Kind::Status, Some(deadline))
+        self.enqueue(cx, id, task, Kind::Status, Some(deadline))
     }
 
     fn enqueue(
         &mut self,
+        cx: &SessionParts<'_>,
         id: OperationId,
         task: Task,
         kind: Kind,
@@ -395,15 +365,21 @@ impl Requests {
         if self.own_id.is_some() {
             return Err(ClientError::EarlierUpdatePending);
         }
-        self.register(id, kind, deadline);
+        self.register(cx, id, kind, deadline);
         trace!(client = ?self.dispatcher.client_id(), operation = id.0, "queued an operation");
         self.queue.push_back((id, task));
         Ok(())
     }
 
     /// Sets the kind and the deadline of an operation.
-    fn register(&mut self, id: OperationId, kind: Kind, deadline: Option<Duration>) {
-        let awaits_allowance = self.allows_for_distance && kind != Kind::Status;
+    fn register(
+        &mut self,
+        cx: &SessionParts<'_>,
+        id: OperationId,
+        kind: Kind,
+        deadline: Option<Duration>,
+    ) {
+        let awaits_allowance = cx.setup.allows_for_distance && kind != Kind::Status;
         self.insert(id, OpenOperation { kind, deadline, awaits_allowance, check: CheckState::Off });
     }
 
@@ -502,7 +478,7 @@ impl Requests {
             }
             Message::UpdateReply { id, ref ts, decided: None }
             | Message::QueryReply { id, ref ts, .. }
-                if self.replaces_latest && self.dispatcher.awaits(id) =>
+                if cx.setup.replaces_latest && self.dispatcher.awaits(id) =>
             {
                 if let Some(value_ts) = value_ts {
                     // If this leaves claims to verify, they must also cover the reply. The session's token
@@ -588,7 +564,7 @@ impl Requests {
                     Request::Update(op) | Request::Independent(op) => {
                         self.prepare_update(cx, id, op)?
                     }
-                    _ if self.catch_up.is_some() || self.query_needs_catch_up(cx.replicas) => {
+                    _ if self.catch_up.is_some() || self.query_needs_catch_up(cx) => {
                         self.poll_catch_up(cx, None, Scope::Site)?
                     }
                     _ => true,
@@ -618,7 +594,7 @@ impl Requests {
 
                 if let Some(fence) = fence {
                     Self::check_op(cx.setup.codec, &fence)?;
-                    self.register(id, Kind::Fence, Some(cx.deadline()));
+                    self.register(cx, id, Kind::Fence, Some(cx.deadline()));
                     return self.run(cx, id, Task::Send(Request::Update(fence)));
                 }
                 self.complete(id, Ok(Output::Done));
@@ -632,7 +608,7 @@ impl Requests {
             }
             Task::Status(mut round) => {
                 if !round.poll(cx) {
-                    self.register(id, Kind::Status, Some(round.ends_at(cx.replicas)));
+                    self.register(cx, id, Kind::Status, Some(round.ends_at(cx.replicas)));
                     return Ok(Some(Task::Status(round)));
                 }
                 self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
@@ -660,8 +636,14 @@ impl Requests {
     fn release_held(&mut self, cx: &mut SessionParts<'_>) {
         loop {
             let firsts = [self.held.first_entry(), self.held_ordered.first_entry()];
-            let ready =
-                firsts.into_iter().flatten().filter(|held| self.dispatcher.can_take(held.get()));
+            let can_take = |request: &Request| {
+                #[cfg(feature = "seeded-bugs")]
+                if crate::seeded_bugs::RuntimeSwitch::ReleasesHeldEarly.is_active() {
+                    return self.dispatcher.can_take(request) || self.dispatcher.is_awaited();
+                }
+                self.dispatcher.can_take(request)
+            };
+            let ready = firsts.into_iter().flatten().filter(|held| can_take(held.get()));
             let Some(next) = ready.min_by_key(|held| *held.key()) else { return };
             let (id, request) = next.remove_entry();
 
@@ -695,12 +677,12 @@ impl Requests {
     ) -> Result<bool, ClientError> {
         let order = ErasedService::order(op);
         let shares_catch_up = self.has_caught_up && Some(id) <= self.catch_up_serves;
-        let replaces = self.replaces_latest && self.open[&id].kind != Kind::Fence;
+        let replaces = cx.setup.replaces_latest && self.open[&id].kind != Kind::Fence;
         #[cfg(feature = "seeded-bugs")]
         let replaces = replaces && !crate::seeded_bugs::RuntimeSwitch::SkipsCatchUp.is_active();
 
         let needs_site =
-            self.catch_up.as_ref().map_or(self.needs_catch_up(), CatchUp::has_site_scope);
+            self.catch_up.as_ref().map_or(self.needs_catch_up(cx.setup), CatchUp::has_site_scope);
         if needs_site {
             return self.poll_catch_up(cx, Some(order), Scope::Site);
         }
@@ -921,7 +903,7 @@ pub(super) fn may_be_checked(op: &ErasedOp) -> bool {
     ErasedService::order(op) == Order::Causal && !ErasedService::may_set_deadline(op)
 }
 
-fn latency_allowance(replicas: &Replicas) -> Duration {
+pub(super) fn latency_allowance(replicas: &Replicas) -> Duration {
     replicas.longest_round_trip() * TIMEOUT_ROUND_TRIPS
 }
 

@@ -28,7 +28,12 @@ impl Client {
     fn busy(update_copies: u16) -> Self {
         let codec =
             Codec::new(ClusterId(7), Membership::new(1), ServiceVTable::for_service::<Store>());
-        let setup = ClientSetup { codec, update_copies, ..setup(Some(1)) };
+        let setup = ClientSetup {
+            codec,
+            update_copies,
+            replaces_latest: codec.service.replaces_latest,
+            ..setup(Some(1))
+        };
         let session = Session::new(setup, Membership::new(1).zero());
         let mut client = Self { session, now: START, round: 0, update: None };
 

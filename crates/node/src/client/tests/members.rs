@@ -210,9 +210,8 @@ fn configured(replicas: &[u16], read_replicas: &[u16]) -> Session {
     let members = Membership::new(replicas.len().try_into().unwrap());
     let codec = Codec::new(ClusterId(7), members, COUNTER);
     let replicas = replicas.iter().chain(read_replicas).map(|port| Some(address(*port))).collect();
-    let mut session = Session::new(ClientSetup { codec, replicas, ..setup(None) }, members.zero());
-    session.begin_at_nearest();
-    session
+    let setup = ClientSetup { codec, replicas, begins_at_nearest: true, ..setup(None) };
+    Session::new(setup, members.zero())
 }
 
 /// Returns the name and the port of each known replica, for example `rm0 1`.

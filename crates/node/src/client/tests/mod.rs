@@ -25,19 +25,12 @@ use chinwag_proto::{
 use chinwag_service::demos::{BankAccount, BankOp, Counter};
 
 const START: Duration = Duration::ZERO;
-const TIMEOUT: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = REQUEST_TIMEOUT;
 
 /// Returns the settings for a cluster of one replica, which has this port.
 pub(crate) fn setup(port: Option<u16>) -> ClientSetup {
-    ClientSetup {
-        client: ClientId(1),
-        incarnation: 0,
-        codec: Codec::new(ClusterId(7), Membership::new(1), COUNTER),
-        replicas: vec![port.map(address)],
-        retry_after: Duration::from_millis(200),
-        give_up_after: TIMEOUT,
-        update_copies: 1,
-    }
+    let codec = Codec::new(ClusterId(7), Membership::new(1), COUNTER);
+    ClientSetup::new(ClientId(1), codec, vec![port.map(address)]).sequential()
 }
 
 fn address(port: u16) -> SocketAddr {
@@ -109,8 +102,8 @@ fn open_request_follows_a_new_address_at_once() {
 #[test]
 fn only_the_default_timeout_grows_with_the_round_trip() {
     let fails_at = |prepare: fn(&mut Session)| {
-        let mut session = session(Some(1));
-        session.allow_for_distance();
+        let setup = ClientSetup { allows_for_distance: true, ..setup(Some(1)) };
+        let mut session = Session::new(setup, Membership::new(1).zero());
         prepare(&mut session);
         session.submit(START, Operation::Query(total())).unwrap();
         session.measure_links(|_| {
@@ -192,15 +185,14 @@ fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
             Membership::new(1),
             ServiceVTable::for_service::<BankAccount>(),
         );
-        let mut session =
-            Session::new(ClientSetup { codec, ..setup(Some(1)) }, codec.membership.zero());
+        let setup = ClientSetup { codec, is_shared: true, ..setup(Some(1)) };
+        let mut session = Session::new(setup, codec.membership.zero());
         let submit = |session: &mut Session, op| {
             let id =
                 session.submit(START, Operation::Update(ErasedOp::new::<BankAccount>(op))).unwrap();
             (id, sent_updates(session))
         };
 
-        session.share();
         let (operation, first) = submit(&mut session, first);
         if is_abandoned {
             session.cancel(START, operation);
@@ -220,8 +212,8 @@ fn shared_session_waits_only_for_an_unknown_outcome_of_its_own_order() {
 /// Returns a shared session with two more updates than it may have in flight, and the updates that it has
 /// sent.
 fn session_with_held_updates() -> (Session, Vec<Update>) {
-    let mut session = session(Some(1));
-    session.share();
+    let setup = ClientSetup { is_shared: true, ..setup(Some(1)) };
+    let mut session = Session::new(setup, Membership::new(1).zero());
     for amount in 0..i64::try_from(Limits::STANDARD.in_flight).unwrap() + 2 {
         session.submit(START, Operation::Update(add(amount))).unwrap();
     }

@@ -71,6 +71,8 @@ pub(super) struct Oracle {
     acknowledged_ordered: Tags,
     /// The updates whose clients were told that they had no effect.
     refused: Tags,
+    /// The updates with an unknown outcome that a later answer in their session did not reflect.
+    overtaken: Tags,
     /// The updates that the operator may have given up.
     excused: Tags,
     /// The updates that a restore has given up. A delayed duplicate can bring one back, but nothing
@@ -121,6 +123,7 @@ impl Oracle {
             durable: Tags::default(),
             acknowledged_ordered: Tags::default(),
             refused: Tags::default(),
+            overtaken: Tags::default(),
             excused: Tags::default(),
             before_restore: Tags::default(),
             blocked: Tags::default(),
@@ -249,6 +252,12 @@ impl Oracle {
     /// Notes that a client was told that its update had no effect.
     pub fn on_refused(&mut self, tag: u32) {
         self.refused.add(tag);
+    }
+
+    /// Notes that a query of a session was answered without these updates, which had ended with an unknown
+    /// outcome before it began. The session must have learnt that they never take effect.
+    pub fn on_overtaken(&mut self, updates: &Tags) {
+        self.overtaken.merge(updates);
     }
 
     /// Checks that the cluster had a reason to refuse the session with these tokens.
@@ -465,6 +474,10 @@ impl Oracle {
             (
                 self.refused.intersection(&held).iter().count() == 0,
                 "a refused update has no effect",
+            ),
+            (
+                !self.is_causal() || self.overtaken.intersection(&held).iter().count() == 0,
+                "a request waits for an earlier update with an unknown outcome",
             ),
             (all(&|r| r.log_len() == r.pending_count()), "only blocked records stay in the logs"),
             (
