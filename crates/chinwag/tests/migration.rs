@@ -402,7 +402,7 @@ fn session_and_host_mark_their_messages_with_their_types() {
 
     let input = Input::Message { from: sent.to.into(), bytes: &sent.bytes };
     for (_, bytes) in host.handle(Duration::ZERO, input).unwrap().messages {
-        session.handle_message(Duration::ZERO, &bytes);
+        session.handle_message(Duration::ZERO, None, &bytes);
     }
 
     let result = session.poll_completion().unwrap().result;
@@ -432,7 +432,7 @@ fn old_client_learns_the_decision_of_a_new_replica() {
         let sent = codec_of::<second::List>()
             .for_service_version(1)
             .encode_message(Sender::Replica(ReplicaId(0)), &reply);
-        session.handle_message(Duration::ZERO, &sent.unwrap());
+        session.handle_message(Duration::ZERO, None, &sent.unwrap());
 
         let end = session.poll_completion().expect("the client can read the reply");
         end.result.map(drop).map_err(|error| error.to_string())

@@ -131,7 +131,7 @@ impl Driver {
         }
 
         let earlier_events = self.events.len();
-        self.step(now, |session| session.handle_message(now, bytes));
+        self.step(now, |session| session.handle_message(now, None, bytes));
 
         // The checker needs an event for every reply to an update. The session reports no acknowledgement if
         // the service has declined the update (it was processed, but without effect), or if the operation has

@@ -332,7 +332,7 @@ fn new_session_uses_the_nearest_replica() {
             socket.send(transmit.to.into(), transmit.bytes).unwrap();
         }
         let (_, reply) = socket.receive(SECOND).unwrap().expect("no message is lost");
-        session.handle_message(cluster.now(), &reply);
+        session.handle_message(cluster.now(), None, &reply);
     }
 
     assert_eq!(cluster.sent()[0], [0, 0, 1]);

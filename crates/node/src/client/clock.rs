@@ -22,15 +22,18 @@ pub(super) struct SessionClock {
 }
 
 impl SessionClock {
-    /// Records a reading of the local wall clock, in milliseconds since 1970.
+    /// Records a reading of the local wall clock, in milliseconds since 1970. If the next update has waited
+    /// in a queue, `posted_ms` is the local time at which the program created it.
     pub fn set_local_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
         // The monotonic clock stops while the machine is suspended. Add the missed time, or else values
         // written before the next status would expire too early.
-        let slept_ms = self.local.map_or(0, |local| time_ms.saturating_sub(local.at(now)));
-        if let Some(members) = &mut self.members
-            && slept_ms > JITTER_MS
+        if let Some(local) = self.local
+            && let Some(members) = &mut self.members
         {
-            *members = TimeOfDay::new(now, members.at(now).saturating_add(slept_ms));
+            let slept_ms = time_ms.saturating_sub(local.at(now));
+            if slept_ms > JITTER_MS {
+                *members = TimeOfDay::new(now, members.at(now).saturating_add(slept_ms));
+            }
         }
 
         self.local = Some(TimeOfDay::new(now, time_ms));
@@ -44,17 +47,32 @@ impl SessionClock {
 
     /// Follows the time in a member's status that has just arrived.
     pub fn on_status(&mut self, now: Duration, time_ms: u64) {
-        let behind_ms = self.members.map_or(0, |known| known.at(now).saturating_sub(time_ms));
-        if behind_ms == 0 || behind_ms > JITTER_MS {
-            self.members = Some(TimeOfDay::new(now, time_ms));
+        if let Some(members) = self.members {
+            // A status that was longer on its way than the previous one shows a slightly earlier time.
+            // Following it would move the session's time backwards.
+            let behind_ms = members.at(now).saturating_sub(time_ms);
+            if (1..=JITTER_MS).contains(&behind_ms) {
+                return;
+            }
         }
+
+        self.members = Some(TimeOfDay::new(now, time_ms));
     }
 
     /// Returns the time for an update that is first sent now, in milliseconds since 1970.
     pub fn time_ms(&self, now: Duration) -> u64 {
         let local_ms = self.local.map_or(0, |local| local.at(now));
-        let age_ms = self.posted_ms.map_or(0, |posted_ms| local_ms.saturating_sub(posted_ms));
-        self.members.map_or(local_ms, |members| members.at(now)).saturating_sub(age_ms)
+        let now_ms = match self.members {
+            Some(members) => members.at(now),
+            None => local_ms,
+        };
+
+        let Some(posted_ms) = self.posted_ms else { return now_ms };
+
+        // A queued update carries the time of its creation. Only the local clock was read then, and it can
+        // differ from those of the members, so we take just the age from it.
+        let age_ms = local_ms.saturating_sub(posted_ms);
+        now_ms.saturating_sub(age_ms)
     }
 }
 

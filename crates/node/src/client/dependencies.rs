@@ -5,6 +5,10 @@
 //! members whose updates it cannot get. If no replica can get the updates, the session calls
 //! `Session::start_over`.
 //!
+//! The requests are repeated in *rounds*. One replica that has the updates ends the check immediately. The
+//! opposite verdict takes at least [`SILENT_ROUNDS`] rounds, because a replica that has not answered yet may
+//! have them.
+//!
 //! A false alarm causes an unnecessary error but breaks no guarantee, because the caller is told that its
 //! session has ended.
 
@@ -51,27 +55,37 @@ pub(super) struct DependencyCheck {
 
 /// The part of a replica's status that concerns the needed updates.
 struct Answer {
+    /// The number of rounds that had finished when the status arrived.
     round: u32,
+    /// Whether the replica has logged all needed updates.
     has_updates: bool,
+    /// Whether the replica lacks some of them, and can get them neither from their origin nor from a peer.
     cannot_get_updates: bool,
 }
 
 /// The state of a [`DependencyCheck`].
 pub(super) enum Availability {
+    /// The check needs further answers or further rounds.
     Undecided,
+    /// A replica that can serve the session has the updates.
     Available,
+    /// No member that answers can get the updates, so the session is lost.
     Unreachable,
 }
 
 impl DependencyCheck {
+    /// Creates a check for the updates in `needed`. Nothing is sent before the first
+    /// [`DependencyCheck::poll`].
     pub fn new(needed: Timestamp) -> Self {
         Self { needed, round: 0, round_ends_at: None, answers: BTreeMap::new() }
     }
 
+    /// Returns when to call [`DependencyCheck::poll`] to end the current round.
     pub fn deadline(&self) -> Option<Duration> {
         self.round_ends_at
     }
 
+    /// Records what the status of a replica says about the needed updates.
     pub fn on_status(&mut self, replica: Contact, status: &Status) {
         let answer = Answer {
             round: self.round,
@@ -95,51 +109,82 @@ impl DependencyCheck {
         replicas: &mut Replicas,
         needs_member: bool,
     ) -> Availability {
-        let can_serve = |(replica, answer): (&Contact, &Answer)| {
-            answer.has_updates && (!needs_member || replicas.directory().is_member(*replica))
-        };
-        if self.answers.iter().any(can_serve) {
-            return Availability::Available;
+        for (replica, answer) in &self.answers {
+            let can_serve = !needs_member || replicas.directory().is_member(*replica);
+            if answer.has_updates && can_serve {
+                return Availability::Available;
+            }
         }
 
-        match self.round_ends_at {
-            Some(end) if now < end => return Availability::Undecided,
-            Some(end) if now < end + ROUND_DURATION => {
+        if let Some(round_ends_at) = self.round_ends_at {
+            if now < round_ends_at {
+                return Availability::Undecided;
+            }
+
+            // If the round ended long ago, the session was idle and its answers are stale, so the round does
+            // not count.
+            let was_idle = now >= round_ends_at + ROUND_DURATION;
+            if !was_idle {
                 self.round += 1;
                 self.answers.retain(|_, answer| answer.round + SILENT_ROUNDS >= self.round);
 
                 if self.is_unreachable(replicas) {
-                    replicas.avoid_silent(|replica| self.answers.contains_key(&replica));
-                    if self.answers.values().any(|answer| answer.has_updates) {
-                        replicas.set_stranded(Some(self.needed.clone()));
-                    }
+                    self.prepare_new_session(replicas);
                     return Availability::Unreachable;
                 }
             }
-            // Either this is the first round, or the session was idle and its answers are stale, so the last
-            // round does not count.
-            Some(_) | None => {}
         }
 
-        // Nothing can be decided without an answer, and a subscriber may wait for one forever.
-        let factor = if self.answers.is_empty() { 1 + self.round / SILENT_ROUNDS } else { 1 };
-        let duration = ROUND_DURATION * factor.min(BACKOFF_FACTOR_MAX);
+        self.begin_round(now, replicas);
+        Availability::Undecided
+    }
+
+    /// Asks all replicas for their status, and sets the end of the round.
+    fn begin_round(&mut self, now: Duration, replicas: &mut Replicas) {
+        let mut duration = ROUND_DURATION;
+        // Back off while all replicas are silent. Nothing can be decided without an answer, and a subscriber
+        // may wait for one forever.
+        if self.answers.is_empty() {
+            duration *= (1 + self.round / SILENT_ROUNDS).min(BACKOFF_FACTOR_MAX);
+        }
+
         self.round_ends_at = Some(now + duration + replicas.longest_round_trip() / 2);
         replicas.request_all_statuses();
-        Availability::Undecided
     }
 
     /// Returns whether no answering member can get the updates, and starting over would help.
     fn is_unreachable(&self, replicas: &Replicas) -> bool {
-        let answers = || self.answers.iter();
-        // A read replica gets its updates from the members.
-        let may_arrive = answers().any(|(replica, answer)| {
-            replicas.directory().is_member(*replica) && !answer.cannot_get_updates
-        });
-        let is_confirmed = answers()
-            .any(|(_, answer)| answer.cannot_get_updates && answer.round + 1 == self.round);
-        let would_serve_new_session = answers().any(|(replica, _)| replicas.is_on_route(*replica));
+        // A replica that has the updates may not have had the time to answer.
+        if self.round < SILENT_ROUNDS {
+            return false;
+        }
 
-        self.round >= SILENT_ROUNDS && !may_arrive && is_confirmed && would_serve_new_session
+        // The updates may still arrive at a member. Read replicas do not count, because they get their
+        // updates from the members.
+        for (replica, answer) in &self.answers {
+            if replicas.directory().is_member(*replica) && !answer.cannot_get_updates {
+                return false;
+            }
+        }
+
+        // Contact may have returned since an older answer, so we need one from the round that has just ended.
+        let is_confirmed = self
+            .answers
+            .values()
+            .any(|answer| answer.cannot_get_updates && answer.round + 1 == self.round);
+        let would_serve_new_session =
+            self.answers.keys().any(|replica| replicas.is_on_route(*replica));
+        is_confirmed && would_serve_new_session
+    }
+
+    /// Steers the session that starts over towards the replicas that can serve it.
+    fn prepare_new_session(&self, replicas: &mut Replicas) {
+        replicas.avoid_silent(|replica| self.answers.contains_key(&replica));
+
+        // A replica that has the updates must be a read replica, or they would be available. If the new
+        // session read them there, it would be lost again at its next update.
+        if self.answers.values().any(|answer| answer.has_updates) {
+            replicas.set_stranded(Some(self.needed.clone()));
+        }
     }
 }

@@ -44,6 +44,16 @@ pub struct KnownReplica {
     pub is_read_replica: bool,
 }
 
+/// The host name of a member, which the caller of a session must resolve.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct HostName {
+    /// The number that the caller passes back to [`Session::handle_lookup`](super::Session::handle_lookup),
+    /// together with the result.
+    pub number: u16,
+    /// The member's `host:port`, from the cluster configuration.
+    pub name: String,
+}
+
 /// The information that a reply gives about its sender.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SenderInfo {
@@ -67,6 +77,7 @@ pub(super) struct ReplicaDirectory {
     read_replica_count: u16,
     /// The number of members that the config file lists.
     listed_members: u16,
+    /// The latest configuration that the session has learnt.
     known: Option<KnownConfiguration>,
     pending_request: Option<ConfigurationRequest>,
     /// Whether the cluster has confirmed the replica ids that this session assumes.
@@ -95,6 +106,7 @@ struct Entry {
     last_sender: Option<MemberName>,
 }
 
+/// The kind of replica that the session expects at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Role {
     Member(MemberName),
@@ -107,11 +119,13 @@ enum Role {
 /// A request for the configuration that has no reply yet.
 struct ConfigurationRequest {
     to: Contact,
+    /// The cluster and the timeline of the reply that has caused this request.
     issuer: Option<Issuer>,
     retry_at: Duration,
 }
 
 impl Contact {
+    /// Returns the position of this contact in a list with one element for each contact.
     pub fn index(self) -> usize {
         self.0.into()
     }
@@ -123,6 +137,18 @@ impl KnownConfiguration {
         &self.configuration
     }
 
+    /// Stores this configuration in `shared`, unless `shared` is at least as recent and from the same
+    /// cluster.
+    pub fn share(&self, shared: &mut Option<Self>) {
+        let should_replace = match shared {
+            Some(other) => self.is_after(other) || self.is_foreign_to(other),
+            None => true,
+        };
+        if should_replace {
+            *shared = Some(self.clone());
+        }
+    }
+
     /// Returns whether this configuration follows `other` in the same cluster.
     fn is_after(&self, other: &Self) -> bool {
         !self.is_foreign_to(other) && self.configuration.is_after(&other.configuration)
@@ -130,14 +156,9 @@ impl KnownConfiguration {
 
     /// Returns whether the two configurations are known to come from different clusters.
     fn is_foreign_to(&self, other: &Self) -> bool {
-        self.issuer.zip(other.issuer).is_some_and(|(own, other)| own.secret != other.secret)
-    }
-
-    /// Stores this configuration in `shared`, unless `shared` is at least as recent and from the same
-    /// cluster.
-    pub fn share(&self, shared: &mut Option<Self>) {
-        if shared.as_ref().is_none_or(|other| self.is_after(other) || self.is_foreign_to(other)) {
-            *shared = Some(self.clone());
+        match (self.issuer, other.issuer) {
+            (Some(own), Some(other)) => own.secret != other.secret,
+            _ => false,
         }
     }
 }
@@ -147,7 +168,9 @@ impl ReplicaDirectory {
     /// replicas.
     pub fn new(listed: Membership, listed_members: u16, addresses: &[Option<SocketAddr>]) -> Self {
         let count = u16::try_from(addresses.len()).unwrap_or(u16::MAX).max(listed.replicas);
-        let entry = |id: ReplicaId| {
+
+        let mut entries = Vec::with_capacity(count.into());
+        for id in (0..count).map(ReplicaId) {
             let role = if listed.is_member(id) {
                 Role::Member(MemberName { id, generation: 0 })
             } else if listed.has_entry(id) {
@@ -156,11 +179,11 @@ impl ReplicaDirectory {
                 Role::ReadReplica
             };
             let address = addresses.get(id.index()).copied().flatten();
-            Entry { name: None, address, is_unresolved: false, role, last_sender: None }
-        };
+            entries.push(Entry::new(role, address));
+        }
 
         Self {
-            entries: (0..count).map(ReplicaId).map(entry).collect(),
+            entries,
             listed,
             read_replica_count: count - listed.replicas,
             listed_members,
@@ -176,6 +199,7 @@ impl ReplicaDirectory {
 
     // ---- roles ----
 
+    /// Returns the number of contacts, including the spare ones. It never decreases.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
@@ -185,6 +209,7 @@ impl ReplicaDirectory {
         self.all().filter(|contact| self.is_in_use(*contact))
     }
 
+    /// Returns the members, including those that are still joining.
     pub fn members(&self) -> impl Iterator<Item = Contact> {
         self.all().filter(|contact| self.is_member(*contact))
     }
@@ -194,14 +219,17 @@ impl ReplicaDirectory {
         self.all().filter(|contact| self.is_in_use(*contact) || self.is_seed(*contact))
     }
 
+    /// Returns whether a contact is a current member or a read replica.
     pub fn is_in_use(&self, contact: Contact) -> bool {
         self.entry(contact).role != Role::Spare
     }
 
+    /// Returns whether a contact is a current member, even one that is still joining.
     pub fn is_member(&self, contact: Contact) -> bool {
         matches!(self.entry(contact).role, Role::Member(_))
     }
 
+    /// Returns whether a contact is one of the read replicas in the config file.
     pub fn is_read_replica(&self, contact: Contact) -> bool {
         self.entry(contact).role == Role::ReadReplica
     }
@@ -210,9 +238,11 @@ impl ReplicaDirectory {
     /// read replica.
     pub fn takes_updates(&self, contact: Contact) -> bool {
         let last_sender = self.entry(contact).last_sender;
-        self.is_member(contact) && last_sender.is_none_or(|name| name.id != ReplicaId::READ_REPLICA)
+        let is_joining = last_sender.is_some_and(|name| name.id == ReplicaId::READ_REPLICA);
+        self.is_member(contact) && !is_joining
     }
 
+    /// Returns whether a contact comes from the config file.
     pub fn is_seed(&self, contact: Contact) -> bool {
         contact.0 < self.listed.replicas + self.read_replica_count
     }
@@ -222,21 +252,27 @@ impl ReplicaDirectory {
         self.all().filter(|contact| self.is_seed(*contact))
     }
 
+    /// Returns whether a reply has shown who is behind the present address of a contact.
     pub fn has_answered(&self, contact: Contact) -> bool {
         self.entry(contact).last_sender.is_some()
     }
 
+    /// Returns the id of the replica behind a contact, or `None` for a spare one.
     pub fn id_of(&self, contact: Contact) -> Option<ReplicaId> {
         self.name_of(contact).map(|name| name.id)
     }
 
+    /// Returns the contact of the replica with this id, if the session knows such a replica.
     pub fn contact_of(&self, id: ReplicaId) -> Option<Contact> {
         self.all().find(|contact| self.id_of(*contact) == Some(id))
     }
 
     /// Returns the members, as far as they are known.
     pub fn membership(&self) -> Membership {
-        self.known.as_ref().map_or(self.listed, |known| known.configuration.membership())
+        match &self.known {
+            Some(known) => known.configuration.membership(),
+            None => self.listed,
+        }
     }
 
     /// Returns the number of replica ids: one for each slot for a member, followed by one for each read
@@ -247,16 +283,22 @@ impl ReplicaDirectory {
 
     /// Returns the members and the read replicas in the order of their ids.
     pub fn list(&self) -> Vec<KnownReplica> {
-        let describe = |contact| {
-            let Entry { name, address, .. } = self.entry(contact);
-            let address = name.clone().or(address.map(|at| at.to_string())).unwrap_or_default();
-            let is_read_replica = self.is_read_replica(contact);
-            Some(KnownReplica { name: self.name_of(contact)?, address, is_read_replica })
-        };
+        let mut replicas = Vec::new();
+        for contact in self.all() {
+            let Some(name) = self.name_of(contact) else { continue };
 
-        let mut all: Vec<_> = self.all().filter_map(describe).collect();
-        all.sort_by_key(|replica| replica.name);
-        all
+            let entry = self.entry(contact);
+            let address = match (&entry.name, entry.address) {
+                (Some(host_name), _) => host_name.clone(),
+                (None, Some(address)) => address.to_string(),
+                (None, None) => String::new(),
+            };
+            let is_read_replica = self.is_read_replica(contact);
+            replicas.push(KnownReplica { name, address, is_read_replica });
+        }
+
+        replicas.sort_by_key(|replica| replica.name);
+        replicas
     }
 
     /// Returns a number that rises whenever requests may need other receivers.
@@ -264,20 +306,25 @@ impl ReplicaDirectory {
         self.version
     }
 
+    /// Returns the contacts that were given to another member since the last call. Their measurements no
+    /// longer apply.
     pub fn take_reused(&mut self) -> Vec<Contact> {
         std::mem::take(&mut self.reused)
     }
 
     // ---- addresses ----
 
+    /// Makes this member the relay for all messages of the session.
     pub fn set_relay(&mut self, member: ReplicaId) {
         self.relay = Some(Contact(member.0));
     }
 
+    /// Returns the member that relays all messages, if the session is bound to one.
     pub fn relay(&self) -> Option<Contact> {
         self.relay
     }
 
+    /// Returns the address of a contact, or `None` while its host name is not resolved.
     pub fn address(&self, contact: Contact) -> Option<SocketAddr> {
         self.entry(contact).address
     }
@@ -285,7 +332,13 @@ impl ReplicaDirectory {
     /// Returns the contact at this address, preferring one that is in use. If the session has a relay,
     /// returns the relay for every address.
     pub fn contact_at(&self, address: SocketAddr) -> Option<Contact> {
-        self.relay.or_else(|| self.all_at(address).max_by_key(|contact| self.is_in_use(*contact)))
+        if let Some(relay) = self.relay {
+            return Some(relay);
+        }
+
+        self.all()
+            .filter(|contact| self.has_address(*contact, address))
+            .max_by_key(|contact| self.is_in_use(*contact))
     }
 
     /// Returns the contact that has sent a reply. The source address decides if we know it, and otherwise the
@@ -293,9 +346,13 @@ impl ReplicaDirectory {
     pub fn sender(&self, name: MemberName, from: Option<SocketAddr>) -> Option<Contact> {
         let named = self.all().find(|contact| self.name_of(*contact) == Some(name));
         let Some(from) = from else { return named };
-        let named_at_source =
-            named.filter(|named| self.all_at(from).any(|contact| contact == *named));
-        named_at_source.or_else(|| self.contact_at(from)).or(named)
+
+        // Several contacts can have the same address, and only the name tells them apart.
+        if named.is_some_and(|named| self.has_address(named, from)) {
+            return named;
+        }
+
+        self.contact_at(from).or(named)
     }
 
     /// Returns the host name of a contact whose lookup has failed.
@@ -312,24 +369,36 @@ impl ReplicaDirectory {
 
     /// Returns the host names from the configuration that need DNS lookups, if they have changed since the
     /// last call.
-    pub fn take_host_names(&mut self) -> Option<Vec<(Contact, String)>> {
+    pub fn take_host_names(&mut self) -> Option<Vec<HostName>> {
         if !std::mem::take(&mut self.has_new_names) {
             return None;
         }
 
-        let learnt = self.members().filter(|contact| !self.is_seed(*contact));
-        let names = learnt.filter_map(|contact| Some((contact, self.entry(contact).name.clone()?)));
-        Some(names.filter(|(_, name)| parse_ip_address(name).is_none()).collect())
+        let mut names = Vec::new();
+        for contact in self.members() {
+            // The caller knows the names of the seeds from the config file.
+            if self.is_seed(contact) {
+                continue;
+            }
+            if let Some(name) = &self.entry(contact).name
+                && parse_ip_address(name).is_none()
+            {
+                names.push(HostName { number: contact.0, name: name.clone() });
+            }
+        }
+        Some(names)
     }
 
     /// Records the result of a lookup. Returns whether the requests to this contact must be sent again. After
     /// a failure, an old address is kept, because it may still be right.
     pub fn on_lookup(&mut self, contact: Contact, name: String, found: Option<SocketAddr>) -> bool {
         let is_seed = self.is_seed(contact);
-        let is_current = |entry: &&mut Entry| is_seed || entry.name.as_ref() == Some(&name);
-        let Some(entry) = self.entries.get_mut(contact.index()).filter(is_current) else {
+        let Some(entry) = self.entries.get_mut(contact.index()) else { return false };
+
+        // A learnt entry can have been reused for another member while the lookup was running.
+        if !is_seed && entry.name.as_ref() != Some(&name) {
             return false;
-        };
+        }
 
         let before = entry.address;
         entry.name = Some(name);
@@ -340,16 +409,24 @@ impl ReplicaDirectory {
         }
 
         debug!(host = ?entry.name, address = ?found, "resolved a new address for a replica");
+        // Another replica may be behind the new address.
         entry.last_sender = None;
         self.assign_roles();
 
+        // A new member can be asked only now. This counts as a change of the members, so that an open
+        // catch-up gives it time to answer.
         let is_new_member = !is_seed && before.is_none();
-        self.version += u64::from(is_new_member);
-        !is_new_member
+        if is_new_member {
+            self.version += 1;
+            return false;
+        }
+
+        true
     }
 
     // ---- the configuration ----
 
+    /// Returns the latest configuration that the session has learnt, or `None` while it relies on the seeds.
     pub fn known_configuration(&self) -> Option<&KnownConfiguration> {
         self.known.as_ref()
     }
@@ -366,6 +443,7 @@ impl ReplicaDirectory {
         self.is_outdated() && !self.is_confirmed
     }
 
+    /// Returns whether a reply or a configuration has confirmed the replica ids that the session assumes.
     pub fn is_confirmed(&self) -> bool {
         self.is_confirmed
     }
@@ -379,38 +457,50 @@ impl ReplicaDirectory {
         sender_info: SenderInfo,
         timeout: Duration,
     ) -> bool {
-        let is_new = self.entries[from.index()].last_sender.replace(sender_info.name)
-            != Some(sender_info.name);
+        let entry = &mut self.entries[from.index()];
+        let has_new_sender = entry.last_sender != Some(sender_info.name);
+        entry.last_sender = Some(sender_info.name);
+
         if !self.is_contradicted(from, sender_info) {
-            self.is_confirmed |= !self.is_outdated();
-            if is_new {
+            // One matching reply confirms nothing while another one has contradicted us.
+            if !self.is_outdated() {
+                self.is_confirmed = true;
+            }
+            // A member is best reached where it has answered, so its role may move to this contact.
+            if has_new_sender {
                 self.assign_roles();
             }
             return false;
         }
 
-        let must_ask = self.pending_request.as_ref().is_none_or(|open| open.retry_at <= now);
-        if must_ask {
-            let issuer = sender_info.issuer;
-            self.pending_request =
-                Some(ConfigurationRequest { to: from, issuer, retry_at: now + timeout });
+        if self.pending_request.as_ref().is_some_and(|request| now < request.retry_at) {
+            return false;
         }
-        must_ask
+
+        self.pending_request = Some(ConfigurationRequest {
+            to: from,
+            issuer: sender_info.issuer,
+            retry_at: now + timeout,
+        });
+        true
     }
 
     /// Handles the reply to our request for the configuration. Ignores unsolicited descriptions, because we
     /// cannot tell which cluster they come from.
     pub fn on_description(&mut self, from: Option<SocketAddr>, description: Description) {
         let Some(ConfigurationRequest { to, issuer, .. }) = self.pending_request else { return };
-        let is_asked = from.is_none_or(|from| self.all_at(from).any(|contact| contact == to));
-        if !is_asked
-            || issuer.is_some_and(|issuer| issuer.timeline != description.configuration.timeline())
-        {
+        if from.is_some_and(|from| !self.has_address(to, from)) {
+            return;
+        }
+
+        // We store the configuration with the issuer of the reply that made us ask, so both must belong to
+        // the same timeline.
+        let configuration = description.configuration;
+        if issuer.is_some_and(|issuer| issuer.timeline != configuration.timeline()) {
             return;
         }
 
         self.pending_request = None;
-        let new = KnownConfiguration { issuer, configuration: Arc::new(description.configuration) };
         if self.known.as_ref().is_some_and(|known| issuers_differ(known.issuer, issuer)) {
             // Each timeline assigns the members' names anew, so forget who has answered at the other
             // addresses.
@@ -422,35 +512,42 @@ impl ReplicaDirectory {
             self.known = None;
         }
 
-        self.adopt(&new);
+        self.adopt(&KnownConfiguration { issuer, configuration: Arc::new(configuration) });
     }
 
     /// Adopts a configuration, unless this session knows a later one, or one of another cluster.
     pub fn adopt(&mut self, new: &KnownConfiguration) {
-        if self.known.as_ref().is_none_or(|known| new.is_after(known)) {
-            debug!(epoch = new.configuration.epoch, "the session adopted a configuration");
-            self.forget_moved(&new.configuration);
-            self.known = Some(new.clone());
-            self.is_confirmed = true;
-            self.version += 1;
-            self.assign_roles();
+        if self.known.as_ref().is_some_and(|known| !new.is_after(known)) {
+            return;
         }
+
+        debug!(epoch = new.configuration.epoch, "the session adopted a configuration");
+        self.forget_moved(&new.configuration);
+        self.known = Some(new.clone());
+        self.is_confirmed = true;
+        self.version += 1;
+        self.assign_roles();
     }
 
     /// Forgets where a member has answered, if the new configuration gives it a different address. Without an
     /// earlier configuration, we compare with the seeds, provided that a reply has confirmed them.
     fn forget_moved(&mut self, configuration: &Configuration) {
         for (name, member) in configuration.members() {
-            for entry in self.entries.iter_mut().filter(|entry| entry.last_sender == Some(name)) {
+            for entry in &mut self.entries {
+                if entry.last_sender != Some(name) {
+                    continue;
+                }
+
                 let has_moved = match &self.known {
-                    Some(last) => last
-                        .configuration
-                        .members()
-                        .any(|(old, was)| old == name && was.address != member.address),
+                    Some(known) => {
+                        let mut before = known.configuration.members();
+                        before.any(|(old_name, old)| {
+                            old_name == name && old.address != member.address
+                        })
+                    }
                     None => {
-                        self.is_confirmed
-                            && !member.address.is_empty()
-                            && !entry.is_at(&member.address)
+                        let can_compare = self.is_confirmed && !member.address.is_empty();
+                        can_compare && !entry.is_at(&member.address)
                     }
                 };
                 if has_moved {
@@ -462,26 +559,36 @@ impl ReplicaDirectory {
 
     /// Returns whether a reply shows that this directory is wrong or outdated.
     fn is_contradicted(&self, from: Contact, sender_info: SenderInfo) -> bool {
-        let SenderInfo { name, epoch, issuer, entries } = sender_info;
-        let is_read_replica = name.id == ReplicaId::READ_REPLICA;
+        let Some(known) = &self.known else { return self.contradicts_seeds(from, sender_info) };
 
-        let Some(known) = &self.known else {
-            let is_expected = if is_read_replica {
-                self.is_read_replica(from)
-            } else {
-                self.name_of(from) == Some(name)
-            };
-            let listed = usize::from(self.listed_members.min(LAGS_MAX));
-            return epoch > 0 || !is_expected || entries.is_some_and(|count| count != listed);
+        match (known.issuer, sender_info.issuer) {
+            // Epochs cannot be compared across clusters or timelines.
+            (Some(own), Some(other)) if own != other => {
+                // A read replica can still have the data of a cluster that no longer exists, so it counts
+                // only if its timeline is later than ours.
+                let is_read_replica = sender_info.name.id == ReplicaId::READ_REPLICA;
+                !is_read_replica || other.timeline > own.timeline
+            }
+            _ => sender_info.epoch > known.configuration.epoch,
+        }
+    }
+
+    /// Returns whether a reply shows that the seeds are not the current members in the order of their ids.
+    fn contradicts_seeds(&self, from: Contact, sender_info: SenderInfo) -> bool {
+        let SenderInfo { name, epoch, entries, .. } = sender_info;
+
+        let was_reconfigured = epoch > 0;
+        let is_expected_sender = if name.id == ReplicaId::READ_REPLICA {
+            self.is_read_replica(from)
+        } else {
+            self.name_of(from) == Some(name)
         };
 
-        if !issuers_differ(known.issuer, issuer) {
-            return epoch > known.configuration.epoch;
-        }
+        // A status reveals at most `LAGS_MAX` slots, even in a larger cluster.
+        let expected_count = usize::from(self.listed_members.min(LAGS_MAX));
+        let has_other_size = entries.is_some_and(|count| count != expected_count);
 
-        // A read replica can still have the data of a cluster that no longer exists.
-        let timeline = |issuer: Option<Issuer>| issuer.map(|issuer| issuer.timeline);
-        !is_read_replica || timeline(issuer) > timeline(known.issuer)
+        was_reconfigured || !is_expected_sender || has_other_size
     }
 
     /// Assigns one contact to each member. We prefer an address at which the member has answered, because its
@@ -490,18 +597,7 @@ impl ReplicaDirectory {
         let Some(KnownConfiguration { configuration, .. }) = self.known.clone() else { return };
 
         if let Some(relay) = self.relay {
-            let address = self.address(relay);
-            let new = || Entry {
-                name: None,
-                address,
-                is_unresolved: false,
-                role: Role::Spare,
-                last_sender: None,
-            };
-            self.entries.resize_with(self.entries.len().max(configuration.entries.len()), new);
-            for (id, entry) in (0..).map(ReplicaId).zip(&mut self.entries) {
-                entry.role = configuration.name_of(id).map_or(Role::Spare, Role::Member);
-            }
+            self.assign_relayed_roles(relay, &configuration);
             return;
         }
 
@@ -512,6 +608,8 @@ impl ReplicaDirectory {
                 if read_replicas.contains(&number) { Role::ReadReplica } else { Role::Spare };
         }
 
+        // Each of the following steps handles all members before the next one begins, so that no member takes
+        // an entry to which another one has a better claim.
         let mut unheard = Vec::new();
         for (name, member) in configuration.members() {
             match self.entries.iter_mut().find(|entry| entry.last_sender == Some(name)) {
@@ -520,25 +618,65 @@ impl ReplicaDirectory {
             }
         }
 
-        // Match the members that have not answered by their advertised address, and add entries for the rest.
-        unheard.retain(|(name, address)| {
-            let mut free = self.entries.iter_mut().zip(&before);
-            let found = free.find(|(entry, role)| {
-                let is_kept = address.is_empty() && **role == Role::Member(*name);
-                !matches!(entry.role, Role::Member(_)) && (is_kept || entry.is_at(address))
-            });
-            let Some((entry, _)) = found else { return true };
-            entry.role = Role::Member(*name);
-            false
-        });
+        let mut without_entry = Vec::new();
         for (name, address) in unheard {
-            self.add(name, address, &before);
+            match self.find_advertised(name, address, &before) {
+                Some(contact) => self.entries[contact.index()].role = Role::Member(name),
+                None => without_entry.push((name, address)),
+            }
         }
 
-        if !self.entries.iter().map(|entry| entry.role).eq(before) {
+        for (name, address) in without_entry {
+            self.add(name, address, &before);
+        }
+        debug_assert_eq!(
+            self.members().count(),
+            configuration.members().count(),
+            "each member has exactly one contact"
+        );
+
+        let have_roles_changed = !self.entries.iter().map(|entry| entry.role).eq(before);
+        if have_roles_changed {
             self.version += 1;
             self.has_new_names = true;
         }
+    }
+
+    /// Assigns the roles in a session with a relay, where the index of each contact is its replica id.
+    fn assign_relayed_roles(&mut self, relay: Contact, configuration: &Configuration) {
+        let address = self.address(relay);
+        while self.entries.len() < configuration.entries.len() {
+            self.entries.push(Entry::new(Role::Spare, address));
+        }
+
+        for (id, entry) in (0..).map(ReplicaId).zip(&mut self.entries) {
+            entry.role = match configuration.name_of(id) {
+                Some(name) => Role::Member(name),
+                None => Role::Spare,
+            };
+        }
+    }
+
+    /// Returns a contact at a member's advertised address that no other member has taken. A member that
+    /// advertises no address keeps the contact that it had according to the roles in `before`.
+    fn find_advertised(&self, name: MemberName, address: &str, before: &[Role]) -> Option<Contact> {
+        assert_eq!(
+            before.len(),
+            self.entries.len(),
+            "entries are added only after all were matched"
+        );
+
+        for contact in self.all() {
+            if self.is_member(contact) {
+                continue;
+            }
+
+            let is_kept = address.is_empty() && before[contact.index()] == Role::Member(name);
+            if is_kept || self.entry(contact).is_at(address) {
+                return Some(contact);
+            }
+        }
+        None
     }
 
     /// Adds an entry for a member, reusing a spare one if possible. An entry that was in use according to the
@@ -546,28 +684,26 @@ impl ReplicaDirectory {
     fn add(&mut self, name: MemberName, address: &str, before: &[Role]) {
         let entry = Entry {
             name: Some(address.into()),
-            address: parse_ip_address(address),
-            is_unresolved: false,
-            role: Role::Member(name),
-            last_sender: None,
+            ..Entry::new(Role::Member(name), parse_ip_address(address))
         };
 
-        let is_free = |contact: &Contact| {
+        for contact in self.all() {
             let was_spare = before.get(contact.index()) == Some(&Role::Spare);
-            was_spare && !self.is_in_use(*contact) && !self.is_seed(*contact)
-        };
-        let free = self.all().find(is_free);
-        match free {
-            Some(contact) => self.entries[contact.index()] = entry,
-            None => self.entries.push(entry),
+            if was_spare && !self.is_in_use(contact) && !self.is_seed(contact) {
+                self.entries[contact.index()] = entry;
+                self.reused.push(contact);
+                return;
+            }
         }
-        self.reused.extend(free);
+        self.entries.push(entry);
     }
 
+    /// Returns the name of the replica behind a contact, or `None` for a spare one.
     fn name_of(&self, contact: Contact) -> Option<MemberName> {
         match self.entry(contact).role {
             Role::Member(name) => Some(name),
             Role::ReadReplica => {
+                // The ids of read replicas follow those of the members, in the order of the config file.
                 let id = self.membership().replicas + contact.0 - self.listed.replicas;
                 Some(MemberName { id: ReplicaId(id), generation: 0 })
             }
@@ -579,9 +715,9 @@ impl ReplicaDirectory {
         (0..).map(Contact).take(self.entries.len())
     }
 
-    fn all_at(&self, address: SocketAddr) -> impl Iterator<Item = Contact> {
-        let address = Some(canonical(address));
-        self.all().filter(move |contact| self.address(*contact).map(canonical) == address)
+    /// Returns whether a contact has this address, in either its IPv4 or its IPv6 form.
+    fn has_address(&self, contact: Contact, address: SocketAddr) -> bool {
+        self.address(contact).map(canonical) == Some(canonical(address))
     }
 
     fn entry(&self, contact: Contact) -> &Entry {
@@ -590,9 +726,16 @@ impl ReplicaDirectory {
 }
 
 impl Entry {
-    fn is_at(&self, address: &str) -> bool {
-        self.name.as_deref() == Some(address)
-            || self.address.is_some() && self.address == parse_ip_address(address)
+    fn new(role: Role, address: Option<SocketAddr>) -> Self {
+        Self { name: None, address, is_unresolved: false, role, last_sender: None }
+    }
+
+    /// Returns whether an advertised `host:port` is the host name or the IP address of this entry.
+    fn is_at(&self, advertised: &str) -> bool {
+        if self.name.as_deref() == Some(advertised) {
+            return true;
+        }
+        self.address.is_some() && self.address == parse_ip_address(advertised)
     }
 }
 
@@ -603,7 +746,10 @@ fn parse_ip_address(address: &str) -> Option<SocketAddr> {
 
 /// Returns whether two replies are known to come from different clusters or timelines.
 fn issuers_differ(a: Option<Issuer>, b: Option<Issuer>) -> bool {
-    a.zip(b).is_some_and(|(a, b)| a != b)
+    match (a, b) {
+        (Some(a), Some(b)) => a != b,
+        _ => false,
+    }
 }
 
 #[cfg(test)]

@@ -48,17 +48,22 @@ impl fmt::Display for UnavailableDependencies {
             None => write!(f, "this session depends on missing updates: ")?,
         }
 
-        for (i, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
-            let and = if i == 0 { "" } else { " and " };
-            let whose = if *origin == ReplicaId::SEQUENCER {
-                "ordered".into()
+        for (index, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
+            if index > 0 {
+                write!(f, " and ")?;
+            }
+
+            // The sequencer is not a replica, so the user would not know its name.
+            if *origin == ReplicaId::SEQUENCER {
+                write!(f, "ordered ")?;
             } else {
-                format!("{origin:?}'s")
-            };
+                write!(f, "{origin:?}'s ")?;
+            }
+
             if from == to {
-                write!(f, "{and}{whose} update {from}")?
+                write!(f, "update {from}")?;
             } else {
-                write!(f, "{and}{whose} updates {from}..{to}")?
+                write!(f, "updates {from}..{to}")?;
             }
         }
 
@@ -69,8 +74,8 @@ impl fmt::Display for UnavailableDependencies {
         let is_single_update =
             matches!(self.missing[..], [MissingUpdates { from, to, .. }] if from == to);
         let answered: Vec<_> = self.answered.iter().map(|replica| format!("{replica:?}")).collect();
-        let are = if is_single_update { "is" } else { "are" };
-        write!(f, " {are} on no replica that answered ({})", answered.join(", "))
+        let verb = if is_single_update { "is" } else { "are" };
+        write!(f, " {verb} on no replica that answered ({})", answered.join(", "))
     }
 }
 
@@ -237,20 +242,27 @@ impl ClientError {
     #[doc(hidden)]
     pub fn for_later_request(self) -> Self {
         match self {
+            // These errors say that nothing was sent, which is just as true of the later request.
             Self::PostFailed { .. } | Self::Stopped | Self::QueueFull => self,
+            // The caller must learn of the loss, but only the earlier update can take effect.
             Self::SessionLost { .. } => Self::SessionLost { may_take_effect: false },
             _ => Self::EarlierUpdatePending,
         }
     }
 }
 
+/// Returns the sentence that ends the message of [`ClientError::TimedOut`], or nothing without names.
 fn list_tried(names: &[String]) -> String {
-    if names.is_empty() { String::new() } else { format!(". Tried {}", names.join(", ")) }
+    if names.is_empty() {
+        return String::new();
+    }
+    format!(". Tried {}", names.join(", "))
 }
 
+/// Tells the user which host names could not be resolved.
 fn no_address(names: &[String]) -> String {
-    let has = if names.len() == 1 { "has" } else { "have" };
-    format!("{} {has} no address", names.join(", "))
+    let verb = if names.len() == 1 { "has" } else { "have" };
+    format!("{} {verb} no address", names.join(", "))
 }
 
 /// Explains to the user why the outcome of an update is unknown.

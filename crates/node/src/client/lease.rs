@@ -80,9 +80,13 @@ pub struct Acquisition {
 /// The result of the last attempt.
 #[derive(Clone, Copy)]
 enum Stage {
+    /// The client has made no attempt yet, or is owed another one, even if the caller's wait is over.
     New,
+    /// The attempt was sent, and has been neither confirmed nor declined.
     Undecided,
+    /// The store has declined the attempt, for example because the queue is full.
     Declined { retry_at: Instant },
+    /// The client has a place in the queue, with this fencing token.
     Queued { fence: u64, renew_at: Instant },
 }
 
@@ -140,19 +144,22 @@ impl Acquisition {
 
     /// Returns the update that joins the queue or renews the place, unless the wait is over.
     pub fn attempt(&mut self, now: Instant) -> Result<LeaseRequest, LeaseFailure> {
-        let is_over = self.is_over(now);
-        let key = self.params.key.clone();
-
-        match self.stage {
-            Stage::Declined { .. } if is_over => Err(LeaseFailure::Taken(key)),
-            Stage::Queued { .. } if is_over && self.is_taken => Err(LeaseFailure::Taken(key)),
-            Stage::Undecided | Stage::Queued { .. } if is_over => Err(LeaseFailure::NoQuorum(key)),
-            Stage::New | Stage::Undecided | Stage::Declined { .. } | Stage::Queued { .. } => {
-                self.sent = now;
-                self.stage = Stage::Undecided;
-                Ok(LeaseRequest { op: self.params.lock(None), timeout: REQUEST_TIMEOUT })
+        if self.is_over(now) {
+            let key = self.params.key.clone();
+            match self.stage {
+                // The wait limits only the time in the queue, so even a client that does not want to wait
+                // gets a free lock.
+                Stage::New => {}
+                Stage::Declined { .. } => return Err(LeaseFailure::Taken(key)),
+                Stage::Queued { .. } if self.is_taken => return Err(LeaseFailure::Taken(key)),
+                // No answer shows that another client holds the lock, so we must not report that.
+                Stage::Undecided | Stage::Queued { .. } => return Err(LeaseFailure::NoQuorum(key)),
             }
         }
+
+        self.sent = now;
+        self.stage = Stage::Undecided;
+        Ok(LeaseRequest { op: self.params.lock(None), timeout: REQUEST_TIMEOUT })
     }
 
     /// Handles the result of the last attempt.
@@ -161,54 +168,47 @@ impl Acquisition {
         now: Instant,
         result: Result<Acknowledged<StoreOp>, ClientError>,
     ) -> Result<AcquisitionStep, LeaseFailure> {
-        let remaining = self.end().saturating_duration_since(now);
-        let backoff = std::mem::replace(&mut self.backoff, RETRY_BACKOFF);
-        let may_have_joined = self.may_have_joined;
-        self.may_have_joined |= !result.as_ref().is_err_and(ClientError::had_no_effect);
+        // Only an unbroken series of failures lengthens the backoff.
+        let last_backoff = self.backoff;
+        self.backoff = RETRY_BACKOFF;
+
+        let may_be_renewal = self.may_have_joined;
+        let had_no_effect = result.as_ref().is_err_and(ClientError::had_no_effect);
+        if !had_no_effect {
+            self.may_have_joined = true;
+        }
 
         match result {
-            Ok(Acknowledged { ts, outcome, .. }) if !remaining.is_zero() => {
+            Ok(_) if now >= self.place_end() => self.on_late_confirmation(),
+            Ok(Acknowledged { ts, outcome, .. }) => {
                 let fence = match outcome {
+                    // The update has renewed a place, which keeps its fencing token.
                     Some(StoreOp::Lock { fence: Some(fence), .. }) => fence,
-                    // The fencing token is the position of the joining update in the total order. This update
-                    // may be a renewal, whose position would exceed the fencing tokens of the clients behind
+                    // A replica of a later version reports no outcome. We cannot use the position of this
+                    // update instead: that of a renewal would exceed the fencing tokens of the clients behind
                     // us.
-                    None if may_have_joined => {
+                    None if may_be_renewal => {
                         return Err(LeaseFailure::OtherVersion(self.params.key.clone()));
                     }
-                    _ => ts.ordered(),
+                    // The update has joined the queue, so its position in the total order is the token.
+                    Some(_) | None => ts.ordered(),
                 };
-
-                let renew_at = now + remaining / RENEWALS_PER_TTL;
-                self.stage = Stage::Queued { fence, renew_at };
-                self.late_replies = 0;
-
-                // Even a client that does not want to wait must see the queue once. If no renewal will
-                // follow, that answer is useful for as long as the place lasts.
-                let until = if self.is_over(renew_at) { self.end() } else { renew_at };
-                Ok(AcquisitionStep::Watch(until))
-            }
-            Ok(_) if self.late_replies == LATE_REPLIES_MAX => {
-                Err(LeaseFailure::TooShort(self.params.key.clone()))
-            }
-            Ok(_) => {
-                // A quorum has answered, so the client tries again even after the caller's deadline.
-                self.stage = Stage::New;
-                self.late_replies += 1;
-                Ok(AcquisitionStep::Retry)
+                Ok(self.on_queued(now, fence))
             }
             Err(ClientError::Declined(_)) => {
                 let retry_at = now + FULL_QUEUE_BACKOFF;
                 self.stage = Stage::Declined { retry_at };
                 Ok(self.watch_until(retry_at))
             }
+            // These failures can be temporary. Another attempt is safe even if this one takes effect, because
+            // the store treats it as a renewal of the same place.
             Err(
                 ClientError::OutcomeUnknown { .. }
                 | ClientError::EarlierUpdatePending
                 | ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly)
                 | ClientError::TimedOut { .. },
             ) => {
-                self.backoff = (backoff * 2).min(RETRY_BACKOFF_MAX);
+                self.backoff = (last_backoff * 2).min(RETRY_BACKOFF_MAX);
                 Ok(AcquisitionStep::Retry)
             }
             Err(error) => Err(LeaseFailure::Request(error)),
@@ -219,46 +219,90 @@ impl Acquisition {
     pub fn on_queue(&mut self, now: Instant, answer: &StoreAnswer) -> AcquisitionStep {
         let StoreAnswer::Values(values) = answer else { return AcquisitionStep::Retry };
         let own = StoreValue::from(&self.params.holder);
-        let is_half_over =
-            now + Duration::from_millis(self.params.waiting_ttl_ms() / 2) > self.end();
         let place = values.iter().position(|value| *value == own);
         self.is_taken = values.first().is_some_and(|first| *first != own);
 
-        match (self.stage, place) {
-            // The confirmation was late, so the lease could end before its first renewal. One further attempt
-            // is allowed even after the caller's deadline.
-            (Stage::Queued { .. }, Some(0)) if is_half_over && !self.has_refreshed => {
-                self.has_refreshed = true;
-                self.stage = Stage::New;
-                AcquisitionStep::Retry
-            }
-            (Stage::Queued { fence, .. }, Some(0)) if now < self.end() => {
-                debug!(position = fence, "acquired a lock");
-                AcquisitionStep::Hold(Arc::new(HeldLease::new(
-                    self.params.clone(),
-                    fence,
-                    self.end(),
-                )))
-            }
-            (Stage::Queued { renew_at, .. }, Some(_)) => self.watch_until(renew_at),
-            (Stage::Declined { retry_at }, _) => self.watch_until(retry_at),
-            (Stage::Queued { .. }, None) | (Stage::New | Stage::Undecided, _) => {
-                AcquisitionStep::Retry
-            }
+        match self.stage {
+            Stage::New | Stage::Undecided => AcquisitionStep::Retry,
+            Stage::Declined { retry_at } => self.watch_until(retry_at),
+            Stage::Queued { fence, renew_at } => match place {
+                Some(0) => self.on_first_place(now, fence, renew_at),
+                Some(_) => self.watch_until(renew_at),
+                // The answer reflects our last attempt, so the place is gone, and we must join again.
+                None => AcquisitionStep::Retry,
+            },
         }
     }
 
     /// Returns how long to pause before the next attempt, at most until the end of the caller's wait.
     pub fn backoff(&self, now: Instant) -> Duration {
-        self.deadline
-            .map_or(self.backoff, |end| self.backoff.min(end.saturating_duration_since(now)))
+        match self.deadline {
+            Some(deadline) => self.backoff.min(deadline.saturating_duration_since(now)),
+            None => self.backoff,
+        }
     }
 
     /// Returns the update that leaves the queue, for a client that gives up. Returns `None` if no attempt can
     /// have joined it. An attempt whose outcome is unknown counts, because it may have taken the lock.
     pub fn leave(&self) -> Option<LeaseRequest> {
-        let request = LeaseRequest { op: self.params.unlock(), timeout: REQUEST_TIMEOUT };
-        self.may_have_joined.then_some(request)
+        if !self.may_have_joined {
+            return None;
+        }
+        Some(LeaseRequest { op: self.params.unlock(), timeout: REQUEST_TIMEOUT })
+    }
+
+    /// Handles the confirmation of a place that still lasts.
+    fn on_queued(&mut self, now: Instant, fence: u64) -> AcquisitionStep {
+        let remaining = self.place_end().saturating_duration_since(now);
+        let renew_at = now + remaining / RENEWALS_PER_TTL;
+        self.stage = Stage::Queued { fence, renew_at };
+        self.late_replies = 0;
+
+        if self.is_over(renew_at) {
+            // Even a client that does not want to wait must see the queue once. No renewal will follow, so
+            // that answer is useful for as long as the place lasts.
+            return AcquisitionStep::Watch(self.place_end());
+        }
+        AcquisitionStep::Watch(renew_at)
+    }
+
+    /// Handles the confirmation of a place that may already have expired.
+    fn on_late_confirmation(&mut self) -> Result<AcquisitionStep, LeaseFailure> {
+        assert!(
+            self.late_replies <= LATE_REPLIES_MAX,
+            "the client has missed its limit of late replies"
+        );
+        if self.late_replies == LATE_REPLIES_MAX {
+            return Err(LeaseFailure::TooShort(self.params.key.clone()));
+        }
+
+        // A quorum has answered, so the client tries again even after the caller's deadline.
+        self.stage = Stage::New;
+        self.late_replies += 1;
+        Ok(AcquisitionStep::Retry)
+    }
+
+    /// Handles an answer that shows this client first in the queue.
+    fn on_first_place(&mut self, now: Instant, fence: u64, renew_at: Instant) -> AcquisitionStep {
+        let end = self.place_end();
+        let half_ttl = Duration::from_millis(self.params.waiting_ttl_ms() / 2);
+
+        let is_half_over = now + half_ttl > end;
+        if is_half_over && !self.has_refreshed {
+            // The confirmation was late, so the lease could end before its first renewal. One further attempt
+            // is allowed even after the caller's deadline.
+            self.has_refreshed = true;
+            self.stage = Stage::New;
+            return AcquisitionStep::Retry;
+        }
+
+        if now >= end {
+            // The place may have expired since the replica answered, so it must be renewed first.
+            return self.watch_until(renew_at);
+        }
+
+        debug!(position = fence, "acquired a lock");
+        AcquisitionStep::Hold(Arc::new(HeldLease::new(self.params.clone(), fence, end)))
     }
 
     /// Returns whether the caller's wait is over at this time.
@@ -267,12 +311,16 @@ impl Acquisition {
     }
 
     /// Returns the time until which the place that the last attempt has taken or renewed is certain to last.
-    fn end(&self) -> Instant {
+    fn place_end(&self) -> Instant {
         self.sent + Duration::from_millis(self.params.waiting_ttl_ms())
     }
 
+    /// Returns the step that watches the queue until `time`, or until the caller's wait is over.
     fn watch_until(&self, time: Instant) -> AcquisitionStep {
-        AcquisitionStep::Watch(self.deadline.map_or(time, |deadline| deadline.min(time)))
+        match self.deadline {
+            Some(deadline) => AcquisitionStep::Watch(deadline.min(time)),
+            None => AcquisitionStep::Watch(time),
+        }
     }
 }
 
@@ -283,6 +331,7 @@ pub struct HeldLease {
     validity: Mutex<Validity>,
 }
 
+/// The part of a [`HeldLease`] that changes with each renewal.
 struct Validity {
     /// The end of the lease by this process's clock, or `None` once it is lost.
     ///
@@ -312,19 +361,24 @@ impl HeldLease {
 
     /// Returns how long the lease is certain to last, or `None` if it is lost.
     pub fn remaining(&self, now: Instant) -> Option<Duration> {
-        Some(self.validity(now).end?.saturating_duration_since(now))
+        let end = self.validity(now).end?;
+        Some(end.saturating_duration_since(now))
     }
 
     /// Returns the time until the next renewal, or `None` if the lease is lost.
     pub fn time_until_renewal(&self, now: Instant) -> Option<Duration> {
         let Validity { end, backoff } = *self.validity(now);
+        let remaining = end?.saturating_duration_since(now);
+
+        // A renewal is due when only this much of the lease is left, which leaves time for retries.
         let margin = self.params.ttl() - self.params.ttl() / RENEWALS_PER_TTL;
-        Some(end?.saturating_duration_since(now).saturating_sub(margin).max(backoff))
+        Some(remaining.saturating_sub(margin).max(backoff))
     }
 
     /// Returns the renewal to send now, or `None` if the lease is lost.
     pub fn renewal(&self, now: Instant) -> Option<LeaseRequest> {
-        Some(LeaseRequest { op: self.params.lock(Some(self.fence)), timeout: self.remaining(now)? })
+        let timeout = self.remaining(now)?;
+        Some(LeaseRequest { op: self.params.lock(Some(self.fence)), timeout })
     }
 
     /// Handles the result of the renewal that was sent at `sent`.
@@ -333,11 +387,14 @@ impl HeldLease {
         validity.backoff = if result.is_ok() { Duration::ZERO } else { RETRY_BACKOFF };
 
         match result {
-            Ok(()) => validity.end = validity.end.and(Some(sent + self.params.ttl())),
+            // A lost lease stays lost, because its holder may already have been told.
+            Ok(()) if validity.end.is_none() => {}
+            Ok(()) => validity.end = Some(sent + self.params.ttl()),
             Err(ClientError::Declined(_)) => {
                 debug!(position = self.fence, "lost a lease, because its renewal was declined");
                 validity.end = None;
             }
+            // The lease still lasts until its previous end, and a retry may extend it.
             Err(_) => {}
         }
     }
@@ -385,10 +442,17 @@ impl HeldLease {
         was_held: bool,
         result: Result<(), ClientError>,
     ) -> Result<(), LeaseFailure> {
-        if !was_held || matches!(result, Err(ClientError::Declined(_))) {
-            return Err(LeaseFailure::Lost(self.params.key.clone()));
+        let key = self.params.key.clone();
+        if !was_held {
+            return Err(LeaseFailure::Lost(key));
         }
-        result.map_err(|cause| LeaseFailure::Unconfirmed(self.params.key.clone(), cause.into()))
+
+        match result {
+            Ok(()) => Ok(()),
+            // The store declines a release if the client no longer has a place in the queue.
+            Err(ClientError::Declined(_)) => Err(LeaseFailure::Lost(key)),
+            Err(cause) => Err(LeaseFailure::Unconfirmed(key, Box::new(cause))),
+        }
     }
 
     /// Finishes the `Debug` output of a type that wraps this one.
@@ -399,7 +463,8 @@ impl HeldLease {
     /// Locks the validity, and marks the lease as lost if it has expired.
     fn validity(&self, now: Instant) -> MutexGuard<'_, Validity> {
         let mut validity = self.validity.lock().unwrap_or_else(PoisonError::into_inner);
-        if validity.end.take_if(|end| now >= *end).is_some() {
+        if validity.end.is_some_and(|end| now >= end) {
+            validity.end = None;
             debug!(position = self.fence, "a lease expired");
         }
         validity
@@ -408,8 +473,11 @@ impl HeldLease {
 
 /// Returns whether this condition is the reason for the error of an update.
 pub fn is_declined_by(error: &ClientError, condition: &Condition) -> bool {
+    let ClientError::Declined(reason) = error else { return false };
+
+    // The error carries only a text, so compare it with the text that the store gives for this key.
     let expected = Store::refusal(&StoreOp::Unexpected(condition.key().into()));
-    matches!(error, ClientError::Declined(reason) if Some(reason) == expected.as_ref())
+    expected.as_ref() == Some(reason)
 }
 
 /// The parameters that all updates of one lease share.
@@ -426,6 +494,7 @@ impl LeaseParams {
         Duration::from_millis(self.ttl_ms)
     }
 
+    /// Returns the time to live of the client's place while it waits for the lock.
     fn waiting_ttl_ms(&self) -> u64 {
         self.ttl_ms.min(WAITING_TTL_MS_MAX)
     }
@@ -438,6 +507,7 @@ impl LeaseParams {
         StoreOp::Lock { key, holder, ttl_ms, fence }
     }
 
+    /// Returns the update that releases the lock or leaves the queue.
     fn unlock(&self) -> StoreOp {
         StoreOp::Unlock { key: self.key.clone(), holder: self.holder.clone() }
     }
@@ -603,7 +673,7 @@ mod tests {
         let join = acquisition.attempt(start).unwrap().op;
 
         assert!(matches!(join, StoreOp::Lock { ttl_ms: 10_000, .. }), "{join:?}");
-        assert_eq!(acquisition.end(), start + 10 * SECOND);
+        assert_eq!(acquisition.place_end(), start + 10 * SECOND);
     }
 
     #[test]

@@ -4,8 +4,12 @@
 //! A *session* remembers the updates that its client has seen, as a vector timestamp. These are the
 //! *dependencies* of its next request, so it never reads older data, whichever replica answers.
 //!
+//! [`Session`] owns the parts below, and passes each input to the part that it concerns. After every input,
+//! `Session::advance` lets all parts make the progress that has become possible.
+//!
 //! | Part | Responsibility |
 //! |---|---|
+//! | `setup.rs` | defines the settings of a session, and their defaults |
 //! | `requests/` | takes each operation from its submission to its result, with retries and a deadline |
 //! | `directory.rs` | knows the cluster configuration, and which replica is behind each address |
 //! | `replicas.rs` | measures response times, collects statuses, and selects the replica for a request |
@@ -20,17 +24,18 @@
 //!
 //! These terms occur throughout the module:
 //!
-//! - A (session) *token* is a signed timestamp, with which another session can continue this one.
-//! - A *member* is a replica that accepts updates and takes part in consensus, unlike a read replica.
+//! - A *member* is a replica that accepts updates and takes part in consensus, unlike a *read replica*.
+//! - A *contact* is the session's own number for one address of a replica.
 //! - A *status* is a replica's report of its timestamps, its clock and its links to peers.
 //! - To *catch up*, a session asks for statuses and adds a replica's applied updates to its dependencies.
-//! - A *timeline* is one history of the cluster. Each restore from a backup begins a new one.
+//! - A *timeline* is one history of the cluster. Each restore from a backup begins a new one, and loses the
+//!   updates after that backup.
+//! - A (session) *token* is a signed timestamp, with which another session can continue this one. Every reply
+//!   names its *issuer*: the cluster's secret and timeline. A session is *verified* once it has checked its
+//!   tokens against an issuer. Until then, its requests are *deferred*, which means that none is sent.
 //! - A *period* is a counter in each update, which lets replicas forget the identifiers of old updates.
 //! - An *ordered* update goes through consensus. A *fence* is an ordered update without effect.
 //! - A session is *lost* if no reachable replica can get its dependencies: see [`SessionKind`].
-//!
-//! The default timeout is [`REQUEST_TIMEOUT`]. The default retry interval is in `config/client.rs`, and its
-//! backoff is in `requests/attempts.rs`.
 
 // Forbid lossy casts, because a truncated length would make a message unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -51,9 +56,8 @@ pub(crate) mod tests;
 mod timeline_guard;
 mod token_verifier;
 
-use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
 pub use dependencies::SessionKind;
-pub use directory::{KnownConfiguration, KnownReplica};
+pub use directory::{HostName, KnownConfiguration, KnownReplica};
 pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
 pub use operation::{
     Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
@@ -67,26 +71,26 @@ use self::{
     clock::SessionClock,
     dependencies::{Availability, DependencyCheck},
     directory::{Contact, ReplicaDirectory, SenderInfo},
+    lease::HeldLease,
     replicas::Replicas,
     requests::{Requests, latency_allowance, may_be_checked},
-    subscription::Subscription,
+    subscription::{OutgoingPoll, Subscription},
     timeline_guard::TimelineGuard,
     token_verifier::{Issuer, TokenVerifier, Verdict},
 };
 use crate::{
-    client::lease::HeldLease,
-    protocol::{FrontEndState, Message, Request},
+    protocol::{ErasedOp, ErasedQuery, ErasedService, FrontEndState, Message, Request},
     transport::{Address, KeyRole, Link},
     wire::{
-        Codec, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Relay, SessionError,
-        SessionToken, Since, Status, SubscribeError, TokenTime, Unreadable, description,
-        payload::Kind,
+        Claim, Codec, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Relay,
+        SessionError, SessionToken, Since, Status, SubscribeError, TokenTime, Unreadable,
+        WatchCursor, description, payload::Kind,
     },
 };
 use chinwag_proto::{
     Refusal, Sender,
     causal::{ClientId, ReplicaId, RequestId, Timestamp},
-    membership::{MemberName, Timeline},
+    membership::MemberName,
     service::{Service, ServiceTypes},
 };
 use std::{
@@ -141,8 +145,8 @@ pub struct Transmit {
 /// assert!(matches!(completion.result, Err(ClientError::TimedOut { .. })));
 /// ```
 pub struct Session {
-    /// The initial settings. The current client identifier is in `requests`, and the current addresses are in
-    /// `replicas`.
+    /// The settings. The client identifier and the addresses are the initial ones, because `requests` and
+    /// `replicas` have the current ones.
     setup: ClientSetup,
     requests: Requests,
     replicas: Replicas,
@@ -150,48 +154,31 @@ pub struct Session {
     verifier: TokenVerifier,
     guard: TimelineGuard,
     clock: SessionClock,
+    /// The search for a replica with the session's dependencies, while an operation may be blocked on them.
     dependency_check: Option<DependencyCheck>,
     /// How many times the session was lost and started over.
     loss_count: u64,
     /// The leases that end with the session.
     leases: Vec<Weak<HeldLease>>,
+    /// The messages for [`Session::poll_transmit`].
     outbox: VecDeque<Transmit>,
+    /// The number of the next operation. It only grows, so identifiers give the order of submission.
     next_operation: u64,
     /// The version of the replica directory at the last `advance`. When it changes, the requests and the poll
     /// in flight may need other receivers.
     directory_version: u64,
 }
 
-/// The current time, and the parts of a [`Session`] that it lends to its requests and to its subscription.
-struct SessionParts<'a> {
-    now: Duration,
-    setup: &'a ClientSetup,
-    replicas: &'a mut Replicas,
-    verifier: &'a mut TokenVerifier,
-    outbox: &'a mut VecDeque<Transmit>,
-}
-
-impl SessionParts<'_> {
-    /// Asks all replicas for their status, to find one that reaches a quorum. Returns the deadline for their
-    /// replies.
-    fn search_quorum(&mut self) -> Duration {
-        self.replicas.request_all_statuses();
-        self.now + self.setup.retry_after + self.replicas.longest_round_trip() * 2
-    }
-
-    /// Returns the deadline of an operation that begins now.
-    fn deadline(&self) -> Duration {
-        self.now.saturating_add(self.setup.give_up_after)
-    }
-}
-
+/// Beginning a session, and running its operations.
 impl Session {
     /// Creates a session that has seen `seen`: the zero timestamp, or the timestamp of an earlier session.
     ///
     /// Nothing verifies `seen`, and the token of the session is valid only after its first reply. Prefer
     /// [`Session::merge_token`].
     pub fn new(mut setup: ClientSetup, seen: Timestamp) -> Self {
+        // Each request then names the types of its service, so that a replica with other types refuses it.
         setup.codec = setup.codec.with_types();
+
         Self {
             requests: Requests::new(&setup, seen),
             replicas: Replicas::new(&setup),
@@ -209,17 +196,6 @@ impl Session {
         }
     }
 
-    // ---- inputs and outputs ----
-
-    /// Sets the local wall-clock time, in milliseconds since 1970. Updates carry this time until a member
-    /// reports its own.
-    ///
-    /// If the next update has waited in a queue, `posted_ms` is the local time at which the program created
-    /// it.
-    pub fn set_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
-        self.clock.set_local_time(now, time_ms, posted_ms);
-    }
-
     /// Begins an operation, which ends with exactly one [`Completion`].
     ///
     /// After an error, nothing was sent and no completion follows. The call fails if:
@@ -233,15 +209,15 @@ impl Session {
         now: Duration,
         operation: Operation,
     ) -> Result<OperationId, ClientError> {
-        if self.requests.count() + self.subscription.waiter_count() >= OPERATIONS_MAX {
-            debug!(client = ?self.requests.dispatcher().client_id(), "too many open operations");
+        if self.open_count() >= OPERATIONS_MAX {
+            debug!(client = ?self.client_id(), "too many open operations");
             return Err(ClientError::QueueFull);
         }
 
         let id = OperationId(self.next_operation);
         self.next_operation += 1;
 
-        let (requests, subscription, mut cx) = self.split(now);
+        let Split { requests, subscription, mut cx } = self.split(now);
         match operation {
             Operation::Update(op) => requests.submit_request(&mut cx, id, Request::Update(op))?,
             Operation::Independent(op) => {
@@ -258,11 +234,9 @@ impl Session {
             Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
             Operation::Flush => requests.submit_flush(&cx, id)?,
             Operation::Status { replicas, wait } => {
-                requests.submit_status(&cx, id, Some(replicas), now.saturating_add(wait))?;
+                requests.submit_status(&cx, id, Some(replicas), wait)?;
             }
-            Operation::StatusOfAll { wait } => {
-                requests.submit_status(&cx, id, None, now.saturating_add(wait))?;
-            }
+            Operation::StatusOfAll { wait } => requests.submit_status(&cx, id, None, wait)?,
             Operation::AwaitNotification => subscription.add_waiter(id),
         }
 
@@ -270,54 +244,76 @@ impl Session {
         Ok(id)
     }
 
+    /// Returns the next operation that has ended.
+    pub fn poll_completion(&mut self) -> Option<Completion> {
+        self.requests.poll_completion().or_else(|| self.subscription.poll_completion())
+    }
+
     /// Ends an operation immediately, with the result that its timeout would have. Does nothing if it has
     /// ended.
     pub fn cancel(&mut self, now: Duration, id: OperationId) {
-        let (requests, subscription, mut cx) = self.split(now);
+        // At most one of the two knows the operation.
+        let Split { requests, subscription, mut cx } = self.split(now);
         subscription.cancel(id);
         requests.give_up(&mut cx, id);
+
         self.advance(now);
     }
 
     /// Stops retrying an update that has ended with an unknown outcome. The caller must know that no copy of
     /// the update has left this process.
     pub fn retract(&mut self, now: Duration, id: RequestId) {
-        let (requests, _, mut cx) = self.split(now);
+        let Split { requests, mut cx, .. } = self.split(now);
         requests.dispatcher_mut().retract(&mut cx, id);
         self.advance(now);
     }
 
-    /// Handles a message from a member whose source address is unknown. Drops messages that are not meant for
-    /// a client.
-    pub fn handle_message(&mut self, now: Duration, bytes: &[u8]) {
-        self.on_bytes(now, None, bytes);
+    /// Checks an update as [`Session::submit`] does, without sending it. Returns whether it would catch up
+    /// first.
+    pub fn check_update(&self, op: &ErasedOp) -> Result<bool, ClientError> {
+        Requests::check_op(self.setup.codec, op)?;
+        Ok(self.requests.needs_catch_up(&self.setup))
     }
 
-    /// Handles a message that a member or a read replica has sent from the address `from`.
-    pub fn handle_message_from(&mut self, now: Duration, from: impl Into<Address>, bytes: &[u8]) {
-        let from = from.into();
-        if !self.is_too_long(from, bytes) {
-            self.on_bytes(now, Some(from.socket), bytes);
+    /// Returns the last refusal of the oldest request in flight that a replica has refused.
+    pub fn last_refusal(&self) -> Option<Refusal> {
+        self.requests.dispatcher().last_refusal()
+    }
+
+    /// Returns the number of requests that a shared session holds back, because too many are in flight or
+    /// because an earlier update has an unknown outcome.
+    pub fn held_count(&self) -> usize {
+        self.requests.held_count()
+    }
+
+    /// Returns the protocol's state of the session: all that it has seen, and the requests without a reply.
+    pub fn state(&self) -> &FrontEndState {
+        self.requests.dispatcher().state()
+    }
+}
+
+/// Messages and time, for the event loop.
+impl Session {
+    /// Handles a message from a replica. Drops messages that are not meant for a client.
+    ///
+    /// If `from` is `None`, the session cannot tell read replicas apart, and understands only members.
+    pub fn handle_message(&mut self, now: Duration, from: Option<Address>, bytes: &[u8]) {
+        if from.is_some_and(|from| self.is_too_long(from, bytes)) {
+            return;
         }
-    }
 
-    /// Returns whether a read replica has sent more than the longest answer, which could take many times its
-    /// size in memory. Members may send more, because they get a higher `value_bytes_max` before the clients.
-    fn is_too_long(&self, from: Address, bytes: &[u8]) -> bool {
-        from.key.role == KeyRole::ReadReplica
-            && bytes.len() > self.setup.codec.answer_bytes_max()
-            && Kind::peek(bytes) != Some(Kind::BackupChunk)
-    }
-
-    fn on_bytes(&mut self, now: Duration, from: Option<SocketAddr>, bytes: &[u8]) {
+        let from = from.map(|from| from.socket);
         match self.setup.codec.decode_with_header(bytes) {
             Ok((header @ Header { sender: Sender::Replica(id), .. }, packet)) => {
                 self.on_packet(now, id, from, packet, &header);
             }
+            // In the textbook, clients that talk to each other pass on their timestamps. The simulator's
+            // clients do so too, whereas real programs exchange tokens.
             Ok((_, Packet::Message(Message::Tell { ts, .. }))) => {
                 self.requests.dispatcher_mut().observe(&ts);
             }
             Ok(_) => {}
+            // The codec cannot read a description of the cluster, which has no full header.
             Err(_) => match description::read_reply(bytes) {
                 Some(description) => self.replicas.on_description(from, description),
                 None => self.on_unreadable(bytes),
@@ -325,6 +321,51 @@ impl Session {
         }
 
         self.advance(now);
+    }
+
+    /// Fails the operations that have timed out, retries unanswered requests, and probes response times.
+    pub fn handle_timeout(&mut self, now: Duration) {
+        // Deadlines come before retries, because a further copy of an update can make its outcome unknown.
+        let Split { requests, mut cx, .. } = self.split(now);
+        requests.advance(&mut cx);
+        requests.dispatcher_mut().on_timeout(&mut cx);
+
+        if self.probe_deadline().is_some_and(|deadline| deadline <= now) {
+            self.replicas.probe(now);
+        }
+
+        self.advance(now);
+    }
+
+    /// Returns the next message to send.
+    pub fn poll_transmit(&mut self) -> Option<Transmit> {
+        self.outbox.pop_front()
+    }
+
+    /// Returns when to call [`Session::handle_timeout`]. `None` while the session waits for nothing.
+    pub fn next_deadline(&self) -> Option<Duration> {
+        let dependency_check = match &self.dependency_check {
+            Some(check) if self.can_report_loss() => check.deadline(),
+            // The check pauses while no operation could report its result.
+            Some(_) | None => None,
+        };
+
+        let deadlines = [
+            self.requests.deadline(),
+            self.subscription.deadline(),
+            self.probe_deadline(),
+            dependency_check,
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Sets the local wall-clock time, in milliseconds since 1970. Updates carry this time until a member
+    /// reports its own.
+    ///
+    /// If the next update has waited in a queue, `posted_ms` is the local time at which the program created
+    /// it.
+    pub fn set_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
+        self.clock.set_local_time(now, time_ms, posted_ms);
     }
 
     /// Reads the transport's measurements of the connection to each replica. Call this before
@@ -337,48 +378,20 @@ impl Session {
     /// Returns the addresses of the busy replicas from which the session expects a reply. Pass them to
     /// [`Transport::ping_if_busy`](crate::transport::Transport::ping_if_busy) after each timeout.
     pub fn awaited_busy_replicas(&self) -> Vec<SocketAddr> {
-        let is_awaited = |replica: &Contact| {
-            !self.replicas.link(*replica).delay.is_zero()
-                && (self.replicas.awaits_status(*replica)
-                    || self.requests.dispatcher().awaits_reply_from(*replica))
-        };
-        let awaited = self.replicas.directory().in_use().filter(is_awaited);
-        awaited.filter_map(|replica| self.replicas.address(replica)).collect()
-    }
+        let mut addresses = Vec::new();
+        for replica in self.replicas.directory().in_use() {
+            let is_busy = !self.replicas.link(replica).delay.is_zero();
+            if !is_busy {
+                continue;
+            }
 
-    /// Fails the operations that have timed out, retries unanswered requests, and probes response times.
-    pub fn handle_timeout(&mut self, now: Duration) {
-        let (requests, _, mut cx) = self.split(now);
-        // Deadlines come first, because a further copy of an update can make its outcome unknown.
-        requests.advance(&mut cx);
-        requests.dispatcher_mut().on_timeout(&mut cx);
-
-        if self.probe_deadline().is_some_and(|deadline| deadline <= now) {
-            self.replicas.probe(now);
+            let is_awaited = self.replicas.awaits_status(replica)
+                || self.requests.dispatcher().awaits_reply_from(replica);
+            if is_awaited && let Some(address) = self.replicas.address(replica) {
+                addresses.push(address);
+            }
         }
-        self.advance(now);
-    }
-
-    /// Returns the next message to send.
-    pub fn poll_transmit(&mut self) -> Option<Transmit> {
-        self.outbox.pop_front()
-    }
-
-    /// Returns the next operation that has ended.
-    pub fn poll_completion(&mut self) -> Option<Completion> {
-        self.requests.poll_completion().or_else(|| self.subscription.poll_completion())
-    }
-
-    /// Returns when to call [`Session::handle_timeout`]. `None` while the session waits for nothing.
-    pub fn next_deadline(&self) -> Option<Duration> {
-        let check = self.dependency_check.as_ref().filter(|_| self.can_report_loss());
-        let deadlines = [
-            self.requests.deadline(),
-            self.subscription.deadline(),
-            self.probe_deadline(),
-            check.and_then(DependencyCheck::deadline),
-        ];
-        deadlines.into_iter().flatten().min()
+        addresses
     }
 
     /// Returns whether replies may have arrived while the session was idle.
@@ -389,16 +402,27 @@ impl Session {
         !self.verifier.is_verified() || self.replicas.awaits_probe()
     }
 
-    // ---- tokens ----
+    /// Decodes a reply to a packet that the caller has sent itself, as the operator's tools do. Also returns
+    /// the id under which this session knows the sender.
+    pub fn decode(&self, from: Address, bytes: &[u8]) -> Option<(ReplicaId, Packet)> {
+        if self.is_too_long(from, bytes) {
+            return None;
+        }
 
+        let (header, packet) = self.setup.codec.decode_with_header(bytes).ok()?;
+        let Header { sender: Sender::Replica(id), generation, .. } = header else { return None };
+
+        let directory = self.replicas.directory();
+        let sender = directory.sender(MemberName { id, generation }, Some(from.socket))?;
+        Some((directory.id_of(sender)?, packet))
+    }
+}
+
+/// Session tokens, with which a session continues in another process.
+impl Session {
     /// Returns the timestamp of all updates that the session has seen.
     pub fn seen(&self) -> &Timestamp {
         &self.state().ts
-    }
-
-    /// Returns the protocol's state of the session: all that it has seen, and the requests without a reply.
-    pub fn state(&self) -> &FrontEndState {
-        self.requests.dispatcher().state()
     }
 
     /// Returns a token of all that the session has seen. Another session continues from it.
@@ -418,22 +442,28 @@ impl Session {
         self.token_at(TokenTime { ms: self.clock.time_ms(now), is_for_update: true })
     }
 
-    /// Returns whether the merged tokens are suitable for sending `op` with an idempotency key.
+    /// Returns whether the merged tokens are suitable for sending `op` with an idempotency key. `reuse` is
+    /// `Some` if the client offers the token of an earlier response, to save a round trip.
     ///
     /// Such an update takes its time and its dependencies from the tokens alone, so that all retries are
     /// identical. If the result is false, the client must first fetch a [`Session::token_for_update`].
     pub fn has_token_for(&self, op: &ErasedOp, reuse: Option<TokenReuse>) -> bool {
         let time = self.requests.token_time();
-        let is_suitable = match reuse {
-            None => time.is_for_update || !ErasedService::may_set_deadline(op),
-            Some(reuse) if reuse.is_checked && !self.replicas.sends_one_copy(&self.setup) => false,
-            Some(_) => may_be_checked(op),
-        };
-        time.ms > 0 && is_suitable
-    }
+        if time.ms == 0 {
+            // No token contains a time.
+            return false;
+        }
 
-    fn token_at(&self, time: TokenTime) -> SessionToken {
-        self.verifier.token(self.setup.codec.cluster, self.seen(), self.state().label.period, time)
+        let Some(reuse) = reuse else {
+            // A time to live that counts from the time of an old token could end too early.
+            return time.is_for_update || !ErasedService::may_set_deadline(op);
+        };
+        if reuse.is_checked && !self.replicas.sends_one_copy(&self.setup) {
+            // The client wants the replica to check that the token is not outdated, but the check of one
+            // replica says nothing about the other copies.
+            return false;
+        }
+        may_be_checked(op)
     }
 
     /// Continues after another session: from now on, this session sees all that the other one has seen.
@@ -442,6 +472,7 @@ impl Session {
     /// sent if [`Session::check_tokens`] then returns [`SessionError::NotIssued`] or [`SessionError::Lost`].
     pub fn merge_token(&mut self, token: &SessionToken) -> Result<(), SessionError> {
         self.merge_own_token(token)?;
+        // The caller has asked for these updates, so the session must not drop them by itself.
         self.keep_dependencies();
         Ok(())
     }
@@ -456,14 +487,19 @@ impl Session {
     pub fn check_tokens(&self) -> Result<(), SessionError> {
         self.verifier.check()
     }
+}
 
+/// Cooperation between the sessions of one process, which trust each other and so need no tokens.
+impl Session {
     /// Returns the context in which another session can send the next request of this one. `None` while a
     /// token is unverified, because the other session would accept the context without verifying it.
     pub fn delegate(&mut self) -> Option<CausalContext> {
         if !self.verifier.is_verified() {
             return None;
         }
+
         let context = self.requests.context(&self.replicas, &self.verifier);
+        // The first choice was meant for the next request, so it passes to the other session.
         self.replicas.set_first_choice(None);
         Some(context)
     }
@@ -472,19 +508,26 @@ impl Session {
     /// trip. Ignores a context from another cluster.
     pub fn adopt(&mut self, context: &CausalContext) {
         let dispatcher = self.requests.dispatcher_mut();
-        let seen = &dispatcher.state().ts;
-        if context.issuer.is_some_and(|issuer| !self.verifier.adopt(issuer, &context.seen, seen)) {
-            return;
+        if let Some(issuer) = context.issuer {
+            let is_same_cluster =
+                self.verifier.adopt(issuer, &context.seen, &dispatcher.state().ts);
+            if !is_same_cluster {
+                return;
+            }
         }
 
         dispatcher.observe(&context.seen);
         dispatcher.observe_period(context.period);
-
         if let Some(configuration) = &context.configuration {
             self.replicas.adopt_configuration(configuration);
         }
-        let contact = context.replica.and_then(|at| self.replicas.directory().contact_at(at));
-        self.replicas.set_first_choice(contact.or(self.replicas.first_choice()));
+
+        // The other session has found a replica that has applied these updates, and so can answer at once.
+        if let Some(address) = context.replica
+            && let Some(replica) = self.replicas.directory().contact_at(address)
+        {
+            self.replicas.set_first_choice(Some(replica));
+        }
     }
 
     /// Adopts the result of a catch-up that another session has just finished, including the members'
@@ -494,27 +537,35 @@ impl Session {
         self.clock.on_status(now, context.time_ms);
     }
 
+    /// Adopts the route and the preferred replica of another session with the same seed addresses.
+    pub fn adopt_route(&mut self, other: &Self) {
+        self.set_route(other.replicas.route());
+
+        // A new session knows only the seed addresses, whose ids equal their contacts.
+        if let Some(preferred) = other.replicas.preferred()
+            && other.replicas.directory().is_seed(preferred)
+        {
+            self.prefer(ReplicaId(preferred.0));
+        }
+    }
+
     /// Cancels all operations, and begins a session that has seen nothing. It keeps the knowledge of the
     /// replicas, so that one client can serve many sessions, one after the other.
     ///
     /// The session is a new incarnation, so it ignores every reply to an earlier one. An update without a
     /// reply may or may not take effect.
     pub fn restart(&mut self, now: Duration, client: ClientId) {
-        let (requests, subscription, mut cx) = self.split(now);
+        let Split { requests, subscription, mut cx } = self.split(now);
         requests.restart(&mut cx, client);
         subscription.stop();
+
         self.forget_dependencies();
         self.advance(now);
     }
+}
 
-    fn forget_dependencies(&mut self) {
-        self.replicas.set_first_choice(None);
-        self.dependency_check = None;
-        self.verifier.restart();
-    }
-
-    // ---- the loss of the session ----
-
+/// The loss of the session, which means that no reachable replica can get its dependencies.
+impl Session {
     /// Returns the session's kind, which determines what happens if its dependencies are unreachable.
     pub fn kind(&self) -> SessionKind {
         self.setup.kind
@@ -528,9 +579,43 @@ impl Session {
         }
     }
 
+    /// Ends all operations with [`ClientError::SessionLost`], and all leases, and continues as a session that
+    /// has seen nothing. Does nothing if the session is [`SessionKind::Named`].
+    pub fn start_over(&mut self, now: Duration) {
+        if self.kind() == SessionKind::Named {
+            return;
+        }
+
+        let client = self.client_id();
+        debug!(
+            ?client,
+            "a session is lost, because no reachable replica can get {:?}",
+            self.seen()
+        );
+        self.loss_count += 1;
+        for lease in self.leases.drain(..).filter_map(|lease| lease.upgrade()) {
+            lease.on_session_lost();
+        }
+
+        // The requests come first, because that resets the timestamp from which the subscription begins again.
+        let Split { requests, subscription, mut cx } = self.split(now);
+        requests.on_session_lost(&mut cx);
+        subscription.on_session_lost(&requests.dispatcher().state().ts);
+
+        self.forget_dependencies();
+        self.advance(now);
+    }
+
     /// Returns how many times the session was lost and started over.
     pub fn loss_count(&self) -> u64 {
         self.loss_count
+    }
+
+    /// Registers a lease that must end if the session is lost.
+    pub fn add_lease(&mut self, lease: &Arc<HeldLease>) {
+        // Forget the dropped leases, or the list would grow with every lock.
+        self.leases.retain(|lease| lease.strong_count() > 0);
+        self.leases.push(Arc::downgrade(lease));
     }
 
     /// Returns the dependencies of a lost session, if a read replica has them but no member can get them.
@@ -543,98 +628,10 @@ impl Session {
     pub fn set_stranded_updates(&mut self, updates: Option<Timestamp>) {
         self.replicas.set_stranded(updates);
     }
+}
 
-    /// Registers a lease that must end if the session is lost.
-    pub fn add_lease(&mut self, lease: &Arc<HeldLease>) {
-        self.leases.retain(|lease| lease.strong_count() > 0);
-        self.leases.push(Arc::downgrade(lease));
-    }
-
-    /// Ends all operations with [`ClientError::SessionLost`], and all leases, and continues as a session that
-    /// has seen nothing. Does nothing if the session is [`SessionKind::Named`].
-    pub fn start_over(&mut self, now: Duration) {
-        if self.kind() == SessionKind::Named {
-            return;
-        }
-
-        let client = self.requests.dispatcher().client_id();
-        debug!(
-            ?client,
-            "a session is lost, because no reachable replica can get {:?}",
-            self.seen()
-        );
-        self.loss_count += 1;
-        for lease in self.leases.drain(..).filter_map(|lease| lease.upgrade()) {
-            lease.on_session_lost();
-        }
-
-        let (requests, subscription, mut cx) = self.split(now);
-        requests.on_session_lost(&mut cx);
-        subscription.on_session_lost(&requests.dispatcher().state().ts);
-        self.forget_dependencies();
-        self.advance(now);
-    }
-
-    /// Returns whether a caller waits for an operation that can fail with [`ClientError::SessionLost`].
-    fn can_report_loss(&self) -> bool {
-        self.requests.can_report_loss() || self.subscription.waiter_count() > 0
-    }
-
-    /// Looks for a replica with the session's dependencies, if an operation may be blocked on them. Returns
-    /// true if they are unreachable, so that the session must start over.
-    fn check_dependencies(&mut self, now: Duration) -> bool {
-        let keeps_waiting = self.kind() == SessionKind::Named;
-        #[cfg(feature = "seeded-bugs")]
-        let keeps_waiting = keeps_waiting
-            || crate::seeded_bugs::RuntimeSwitch::AwaitsUnreachableUpdates.is_active();
-
-        if self.replicas.take_dependency_check() {
-            if keeps_waiting || !self.can_report_loss() {
-                // If the request times out, its error can then name the missing updates.
-                self.replicas.request_all_statuses();
-            } else if self.dependency_check.is_none() {
-                self.dependency_check = Some(DependencyCheck::new(self.seen().clone()));
-            }
-        }
-
-        let can_report = self.can_report_loss();
-        let Some(check) = self.dependency_check.as_mut().filter(|_| can_report) else {
-            return false;
-        };
-        if self.setup.kind == SessionKind::Lent
-            && self.replicas.pinned_replica().is_some_and(|only| check.is_unreachable_at(only))
-        {
-            return true;
-        }
-
-        match check.poll(now, &mut self.replicas, self.requests.needs_member()) {
-            Availability::Undecided => {}
-            Availability::Available => self.dependency_check = None,
-            Availability::Unreachable => return true,
-        }
-        false
-    }
-
-    /// Turns each [`Refusal::Restored`] into [`ClientError::SessionLost`], if the session is
-    /// [`SessionKind::Own`]. That refusal means that some dependencies are permanently lost. Returns whether
-    /// there was any.
-    fn report_final_loss(&mut self) -> bool {
-        if self.kind() != SessionKind::Own {
-            return false;
-        }
-
-        let mut is_lost = false;
-        for completion in self.requests.completions().chain(self.subscription.own_completions()) {
-            if matches!(completion.result, Err(ClientError::Refused(Refusal::Restored))) {
-                completion.result = Err(ClientError::SessionLost { may_take_effect: false });
-                is_lost = true;
-            }
-        }
-        is_lost
-    }
-
-    // ---- the subscription ----
-
+/// The subscription.
+impl Session {
     /// Subscribes to a query, replacing any earlier subscription. Nothing is sent until the caller submits
     /// [`Operation::AwaitNotification`].
     ///
@@ -646,20 +643,18 @@ impl Session {
             return Err(SubscribeError::QueryTooLarge);
         }
 
+        // The session's own token adds nothing, and merging it would turn the session into a named one.
         if let Since::Session(token) = &since
             && *token != self.token()
         {
             self.merge_token(token).map_err(SubscribeError::Token)?;
         }
 
-        let id = self.requests.dispatcher().id(0);
-        let types = ServiceTypes {
-            version: self.setup.codec.service.version,
-            fingerprint: self.setup.codec.types,
-        };
+        let codec = &self.setup.codec;
         let mut poll = Poll {
-            id,
-            types,
+            // The subscription replaces the number, because it counts its polls itself.
+            id: self.requests.dispatcher().id(0),
+            types: ServiceTypes { version: codec.service.version, fingerprint: codec.types },
             ts: self.seen().clone(),
             answer: None,
             proof: Default::default(),
@@ -668,30 +663,14 @@ impl Session {
         };
 
         let mut resumed = None;
-        if let Since::Cursor(cursor) = since {
-            let opened = cursor.open(self.setup.codec);
-            let (resume_point, proof) = opened.map_err(SubscribeError::Token)?;
-
-            // If we are not sure of the cluster's secret, we leave the verification to the replica.
-            let secret = self.verifier.confirmed_secret(self.seen());
-            if secret.is_some() && !resume_point.is_issued_with(secret, proof) {
-                return Err(SubscribeError::Token(SessionError::NotIssued));
-            }
-
-            resumed =
-                cursor.session().claims(self.setup.codec).map_err(SubscribeError::Token)?.pop();
-            poll = Poll {
-                ts: resume_point.ts,
-                answer: Some(resume_point.answer),
-                proof,
-                last_key: resume_point.last_key,
-                ..poll
-            };
+        if let Since::Cursor(cursor) = &since {
+            resumed = self.resume_at(cursor, &mut poll).map_err(SubscribeError::Token)?;
         }
-
         if let Some(claim) = &resumed {
+            // A session that has heard no replica yet then prefers those that can continue the cursor.
             self.guard.expect(claim.timeline());
         }
+
         self.subscription.start(poll, resumed);
         Ok(())
     }
@@ -705,9 +684,47 @@ impl Session {
     pub fn take_notification(&mut self) -> Option<Notification> {
         self.subscription.take_notification()
     }
+}
 
-    // ---- members ----
+/// The settings that can change while the session runs.
+impl Session {
+    /// Returns the settings, updated with the current client identifier and the latest resolved addresses.
+    pub fn setup(&self) -> ClientSetup {
+        let seeds = self.replicas.directory().seeds();
+        let replicas = seeds.map(|seed| self.replicas.address(seed)).collect();
+        ClientSetup { client: self.client_id(), replicas, ..self.setup.clone() }
+    }
 
+    /// Sets which replicas may get later requests and retries.
+    pub fn set_route(&mut self, route: Route) {
+        self.replicas.set_route(route);
+    }
+
+    /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
+    pub fn prefer(&mut self, replica: ReplicaId) {
+        self.replicas.prefer(replica);
+        // A busy session would otherwise keep sending its updates to the previous replica.
+        self.requests.forget_replica();
+    }
+
+    /// Sets the total time after which the session gives up each later operation. This time is exact: it
+    /// turns [`ClientSetup::allows_for_distance`] off.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.setup.give_up_after = timeout;
+        self.setup.allows_for_distance = false;
+    }
+
+    /// Returns the timeout of an operation, including any allowance for the currently measured round trips.
+    pub fn timeout(&self) -> Duration {
+        if !self.setup.allows_for_distance {
+            return self.setup.give_up_after;
+        }
+        self.setup.give_up_after.saturating_add(latency_allowance(&self.replicas))
+    }
+}
+
+/// The replicas and their addresses. The caller resolves host names, because that needs I/O.
+impl Session {
     /// Returns the members and the configured read replicas, as far as the replies so far have shown them.
     pub fn known_replicas(&self) -> Vec<KnownReplica> {
         self.replicas.directory().list()
@@ -724,57 +741,10 @@ impl Session {
         self.replicas.directory().known_configuration()
     }
 
-    /// Adopts the cluster configuration that another session knows, if it is newer. This lets an idle session
-    /// find the cluster even if all members that it knew have left.
-    pub fn adopt_configuration(&mut self, configuration: &KnownConfiguration) {
-        self.replicas.adopt_configuration(configuration);
-    }
-
-    /// Returns the timeline of the replicas that the session uses, once one has answered.
-    pub fn timeline(&self) -> Option<Timeline> {
-        self.verifier.issuer().map(|issuer| issuer.timeline)
-    }
-
-    /// Tells a new session which timeline to expect. It switches to another timeline only if it finds no
-    /// quorum in this one.
-    pub fn expect_timeline(&mut self, timeline: Timeline) {
-        self.guard.expect(timeline);
-    }
-
-    /// Records a timeline that the members refuse to follow, as learnt by another session, and returns the
-    /// latest such timeline.
-    ///
-    /// The session switches to a refused timeline only if more than half of the members' addresses answer
-    /// from other timelines.
-    pub fn merge_refused_timeline(&mut self, timeline: Option<Timeline>) -> Option<Timeline> {
-        self.guard.merge_refused(timeline)
-    }
-
-    // ---- settings and addresses ----
-
-    /// Sets which replicas may get later requests and retries.
-    pub fn set_route(&mut self, route: Route) {
-        self.replicas.set_route(route);
-    }
-
-    /// Lets [`Route::Fastest`] choose this replica while it answers, whatever its response time.
-    pub fn prefer(&mut self, replica: ReplicaId) {
-        self.replicas.prefer(replica);
-        self.requests.forget_replica();
-    }
-
-    /// Sets the total time after which the session gives up each later operation.
-    pub fn set_timeout(&mut self, timeout: Duration) {
-        self.setup.give_up_after = timeout;
-        self.setup.allows_for_distance = false;
-    }
-
-    /// Returns the timeout of an operation, including any allowance for the currently measured round trips.
-    pub fn timeout(&self) -> Duration {
-        if !self.setup.allows_for_distance {
-            return self.setup.give_up_after;
-        }
-        self.setup.give_up_after.saturating_add(latency_allowance(&self.replicas))
+    /// Returns the address of a replica, if the session knows it.
+    pub fn address_of(&self, replica: ReplicaId) -> Option<SocketAddr> {
+        let contact = self.replicas.directory().contact_of(replica)?;
+        self.replicas.address(contact)
     }
 
     /// Returns whether the caller should resolve the replicas' host names again, because a replica does not
@@ -784,11 +754,10 @@ impl Session {
     }
 
     /// Returns the host names of the members that are not among the seed addresses, if these names have
-    /// changed since the last call. The caller resolves them, and passes each result with its number to
+    /// changed since the last call. The caller resolves them, and passes each result to
     /// [`Session::handle_lookup`].
-    pub fn take_host_names(&mut self) -> Option<Vec<(u16, String)>> {
-        let names = self.replicas.take_host_names()?;
-        Some(names.into_iter().map(|(contact, name)| (contact.0, name)).collect())
+    pub fn take_host_names(&mut self) -> Option<Vec<HostName>> {
+        self.replicas.take_host_names()
     }
 
     /// Handles the result of resolving a host name: `address` is `None` after a failure. `number` is an index
@@ -801,70 +770,26 @@ impl Session {
         name: String,
         address: Option<SocketAddr>,
     ) {
-        let (requests, _, mut cx) = self.split(now);
-        if cx.replicas.on_lookup(Contact(number), name, address) {
-            requests.dispatcher_mut().on_new_address(&mut cx, Contact(number));
+        let replica = Contact(number);
+        let Split { requests, mut cx, .. } = self.split(now);
+        let has_new_address = cx.replicas.on_lookup(replica, name, address);
+        if has_new_address {
+            requests.dispatcher_mut().on_new_address(&mut cx, replica);
         }
+
         self.advance(now);
     }
+}
 
-    // ---- for `chinwag-runtime`, whose background sender and tools have their own messages ----
-
-    /// Returns the settings, updated with the current client identifier and the latest resolved addresses.
-    pub fn setup(&self) -> ClientSetup {
-        let configured = self.replicas.directory().seeds();
-        let replicas = configured.map(|contact| self.replicas.address(contact)).collect();
-        let client = self.requests.dispatcher().client_id();
-        ClientSetup { client, replicas, ..self.setup.clone() }
-    }
-
-    /// Returns the address of a replica, if the session knows it.
-    pub fn address_of(&self, replica: ReplicaId) -> Option<SocketAddr> {
-        self.replicas.address(self.replicas.directory().contact_of(replica)?)
-    }
-
-    /// Returns the rule by which the session selects replicas.
-    pub fn route(&self) -> Route {
-        self.replicas.route()
-    }
-
-    /// Returns the index of the preferred replica in [`ClientSetup::replicas`].
-    pub fn preferred(&self) -> Option<ReplicaId> {
-        let is_configured = |contact: &Contact| self.replicas.directory().is_seed(*contact);
-        self.replicas.preferred().filter(is_configured).map(|contact| ReplicaId(contact.0))
-    }
-
-    /// Checks an update as [`Session::submit`] does. Returns whether it would catch up first.
-    pub fn check_update(&self, op: &ErasedOp) -> Result<bool, ClientError> {
-        Requests::check_op(self.setup.codec, op).map(|()| self.requests.needs_catch_up(&self.setup))
-    }
-
-    /// Returns the number of requests that the session holds back, because too many are in flight or because
-    /// an earlier update has an unknown outcome.
-    pub fn held_count(&self) -> usize {
-        self.requests.held_count()
-    }
-
-    /// Returns the reason of the last refusal by a replica.
-    pub fn last_refusal(&self) -> Option<Refusal> {
-        self.requests.dispatcher().last_refusal()
-    }
-
-    // ---- arriving packets ----
-
-    /// Decodes a reply to a packet that the caller has sent itself. Also returns the id under which this
-    /// session knows the sender.
-    pub fn decode(&self, from: Address, bytes: &[u8]) -> Option<(ReplicaId, Packet)> {
-        if self.is_too_long(from, bytes) {
-            return None;
-        }
-
-        let (header, packet) = self.setup.codec.decode_with_header(bytes).ok()?;
-        let Header { sender: Sender::Replica(id), generation, .. } = header else { return None };
-
-        let directory = self.replicas.directory();
-        let sender = directory.sender(MemberName { id, generation }, Some(from.socket))?;
-        Some((directory.id_of(sender)?, packet))
+// Arriving packets.
+impl Session {
+    /// Returns whether a read replica has sent more than the longest answer, which could take many times its
+    /// size in memory. Members may send more, because they get a higher `value_bytes_max` before the clients.
+    /// A chunk of a backup has its own limit.
+    fn is_too_long(&self, from: Address, bytes: &[u8]) -> bool {
+        from.key.role == KeyRole::ReadReplica
+            && bytes.len() > self.setup.codec.answer_bytes_max()
+            && Kind::peek(bytes) != Some(Kind::BackupChunk)
     }
 
     /// Checks that a packet comes from the session's cluster and timeline, learns from its header, and passes
@@ -877,82 +802,144 @@ impl Session {
         packet: Packet,
         header: &Header,
     ) {
-        let Header { secret, timeline, epoch, generation, period, .. } = *header;
-        let name = MemberName { id, generation };
-        let Some(sender) = self.replicas.directory().sender(name, from) else { return };
-        let is_read_replica = id == ReplicaId::READ_REPLICA;
-        let issuer = secret.map(|secret| Issuer { secret, timeline });
-
-        let status = match &packet {
-            Packet::Status(_, status) if !is_read_replica => Some(&**status),
-            _ => None,
+        let name = MemberName { id, generation: header.generation };
+        let Some(contact) = self.replicas.directory().sender(name, from) else {
+            // Neither the address nor the name belongs to a replica that the session knows.
+            return;
         };
-        let Self { setup, replicas, verifier, outbox, guard, .. } = self;
-        let mut cx = SessionParts { now, setup, replicas, verifier, outbox };
-        if issuer.is_some_and(|issuer| !guard.admits(&mut cx, sender, issuer, status)) {
-            debug!(peer = %name, ?timeline, "ignored a reply from another timeline");
+        let issuer = header.secret.map(|secret| Issuer { secret, timeline: header.timeline });
+        let source = Source { contact, name, issuer };
+
+        if !self.admits_timeline(now, source, &packet) {
+            debug!(peer = %name, timeline = ?header.timeline, "ignored a reply from another timeline");
             return;
         }
 
+        // The list of the updates that restores have lost must be known before the verification, which may
+        // have been waiting for it.
         if let Packet::Losses(losses) = &packet {
             self.verifier.on_losses(losses);
         }
         let was_verified = self.verifier.is_verified();
-        let verdict = self.verify(now, is_read_replica, issuer);
+        let verdict = self.verify(now, source);
 
-        // Ask which updates are lost, unless this packet is already the answer: a lagging replica would only
-        // give the same answer again.
+        // If this packet is already such a list, its sender lags, and would only give the same answer again.
         if verdict == Verdict::NeedsLosses
             && !matches!(packet, Packet::Losses(_))
-            && let Some(address) = self.replicas.address(sender)
+            && let Some(address) = self.replicas.address(contact)
         {
             self.send(self.setup.codec, address, &Packet::LossesRequest);
         }
 
-        if !matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
-            let entries =
-                if is_read_replica { None } else { entry_count_in(&packet, self.setup.codec) };
-            self.on_sender_info(now, sender, SenderInfo { name, epoch, issuer, entries });
-        }
-        if verdict == Verdict::Accepted {
-            let (requests, _, cx) = self.split(now);
-            requests.dispatcher_mut().on_period(&cx, period);
-        }
-        if !was_verified && issuer.is_some() && !(verdict == Verdict::Outdated && is_read_replica) {
-            let (requests, _, mut cx) = self.split(now);
-            requests.dispatcher_mut().release_held(&mut cx, sender);
+        self.learn_from_header(now, source, verdict, header, &packet);
+
+        // The requests that were deferred for the verification can now be sent, or must fail. But a read
+        // replica with outdated data has decided nothing.
+        let is_inconclusive = source.is_read_replica() && verdict == Verdict::Outdated;
+        if !was_verified && issuer.is_some() && !is_inconclusive {
+            let Split { requests, mut cx, .. } = self.split(now);
+            requests.dispatcher_mut().send_deferred(&mut cx, contact);
         }
 
-        let is_usable = match (verdict, &packet) {
-            (Verdict::Accepted, _) => true,
-            (Verdict::Outdated, _) => false,
-            // The timestamps of another cluster mean nothing to this session, but its refusals end requests.
-            (_, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. }) => true,
-            // A request that was sent before the session merged a token with lost updates must still get its
-            // reply.
-            (Verdict::Refuted(Refusal::Restored), packet) => {
-                !matches!(packet, Packet::Status(..) | Packet::Relay(_))
-            }
-            (Verdict::NeedsLosses | Verdict::Refuted(_), _) => false,
-        };
-        if !is_usable {
+        if !is_usable(&packet, verdict) {
             debug!(peer = %name, ?verdict, "ignored a reply that does not fit the session");
             return;
         }
+        self.deliver(now, contact, verdict, header, packet);
+    }
 
-        let (requests, subscription, mut cx) = self.split(now);
-        let dispatcher = requests.dispatcher_mut();
+    /// Returns whether the session may follow the timeline from which a packet comes.
+    fn admits_timeline(&mut self, now: Duration, source: Source, packet: &Packet) -> bool {
+        let Some(issuer) = source.issuer else { return true };
+
+        // The guard looks for a quorum, about which only the status of a member says anything.
+        let status = match packet {
+            Packet::Status(_, status) if !source.is_read_replica() => Some(&**status),
+            _ => None,
+        };
+        let Self { setup, replicas, verifier, outbox, guard, .. } = self;
+        let mut cx = SessionParts { now, setup, replicas, verifier, outbox };
+        guard.admits(&mut cx, source.contact, issuer, status)
+    }
+
+    /// Checks the session's dependencies against the cluster and the timeline from which a reply comes.
+    fn verify(&mut self, now: Duration, source: Source) -> Verdict {
+        let Some(issuer) = source.issuer else { return Verdict::Accepted };
+
+        let previous = self.verifier.issuer();
+        let seen = &self.requests.dispatcher().state().ts;
+        let verdict = if source.is_read_replica() {
+            self.verifier.on_read_replica_reply(now, issuer, seen)
+        } else {
+            self.verifier.on_reply(now, issuer, seen)
+        };
+
+        // The timestamps in the statuses so far mean nothing in another cluster or timeline.
+        if previous.is_some() && previous != self.verifier.issuer() {
+            debug!(timeline = ?issuer.timeline, "the session switched its cluster or timeline");
+            self.replicas.forget_statuses();
+        }
+        verdict
+    }
+
+    /// Learns the current period from a packet, and whether the cluster has a newer configuration.
+    fn learn_from_header(
+        &mut self,
+        now: Duration,
+        source: Source,
+        verdict: Verdict,
+        header: &Header,
+        packet: &Packet,
+    ) {
+        // The configuration of an earlier timeline or of another cluster is not ours.
+        if matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
+            return;
+        }
+
+        let Source { contact, name, issuer } = source;
+        let entries =
+            if source.is_read_replica() { None } else { entry_count_in(packet, self.setup.codec) };
+        let info = SenderInfo { name, epoch: header.epoch, issuer, entries };
+        let needs_configuration =
+            self.replicas.on_reply(now, contact, info, self.setup.retry_after);
+        if needs_configuration && let Some(to) = self.replicas.address(contact) {
+            self.outbox.push_back(Transmit { to, bytes: description::request() });
+        }
+
+        if verdict == Verdict::Accepted {
+            let Split { requests, cx, .. } = self.split(now);
+            requests.dispatcher_mut().on_period(&cx, header.period);
+        }
+    }
+
+    /// Passes a packet to the part of the session that waits for it.
+    fn deliver(
+        &mut self,
+        now: Duration,
+        sender: Contact,
+        verdict: Verdict,
+        header: &Header,
+        packet: Packet,
+    ) {
+        let Split { requests, subscription, mut cx } = self.split(now);
         match packet {
             Packet::Message(message) => {
-                let value_ts = header.value_ts.as_ref().filter(|_| verdict == Verdict::Accepted);
+                // The session may add this timestamp to its dependencies, so it must fit our tokens.
+                let is_trusted = verdict == Verdict::Accepted;
+                let value_ts = if is_trusted { header.value_ts.as_ref() } else { None };
                 requests.on_message(&mut cx, sender, message, value_ts);
             }
             Packet::Declined { id, ts, reason } => {
-                dispatcher.on_declined(&mut cx, sender, id, ts, reason);
+                requests.dispatcher_mut().on_declined(&mut cx, sender, id, ts, reason);
             }
-            Packet::AnswerTooLarge { id, bytes } => dispatcher.on_oversized_reply(id, bytes),
-            Packet::PollReply { id, result } => subscription.on_reply(sender, timeline, id, result),
+            Packet::AnswerTooLarge { id, bytes } => {
+                requests.dispatcher_mut().on_oversized_reply(id, bytes);
+            }
+            Packet::PollReply { id, result } => {
+                subscription.on_reply(sender, header.timeline, id, result);
+            }
             Packet::Status(round, status) => self.on_status(now, sender, round, status),
+            // The member to which this session is bound has asked one of its peers for us.
             Packet::Relay(Relay::ToClient { peer, round, status }) => {
                 if let Some(peer) = self.replicas.directory().contact_of(peer) {
                     self.on_status(now, peer, round, status);
@@ -963,58 +950,33 @@ impl Session {
         }
     }
 
-    /// Checks the session's dependencies against the cluster and the timeline from which a reply comes.
-    fn verify(&mut self, now: Duration, is_read_replica: bool, issuer: Option<Issuer>) -> Verdict {
-        let Some(issuer) = issuer else { return Verdict::Accepted };
-        let known = self.verifier.issuer();
-        let seen = &self.requests.dispatcher().state().ts;
-        let verdict = if is_read_replica {
-            self.verifier.on_read_replica_reply(now, issuer, seen)
-        } else {
-            self.verifier.on_reply(now, issuer, seen)
-        };
-
-        if known.is_some() && known != self.verifier.issuer() {
-            debug!(timeline = ?issuer.timeline, "the session switched its cluster or timeline");
-            self.replicas.forget_statuses();
-        }
-        verdict
-    }
-
-    /// Asks the sender of a reply for the cluster configuration, if the reply shows that ours is outdated.
-    fn on_sender_info(&mut self, now: Duration, sender: Contact, sender_info: SenderInfo) {
-        if self.replicas.on_reply(now, sender, sender_info, self.setup.retry_after)
-            && let Some(to) = self.replicas.address(sender)
-        {
-            let bytes = description::request();
-            self.outbox.push_back(Transmit { to, bytes });
-        }
-    }
-
+    /// Passes the status of a replica to all parts that use it. `round` identifies the status request.
     fn on_status(&mut self, now: Duration, replica: Contact, round: u32, status: Box<Status>) {
         if let Some(check) = &mut self.dependency_check {
             check.on_status(replica, &status);
         }
 
         // The caller may not read its socket while no operation is open, so the status could then be
-        // arbitrarily old.
-        let is_fresh = self.requests.count() + self.subscription.waiter_count() > 0;
+        // arbitrarily old. It tells neither the time nor the replica's response time.
+        let arrived_at = if self.open_count() > 0 { Some(now) } else { None };
+        let is_fresh = arrived_at.is_some() && self.replicas.is_current_round(round);
         // A recovering member has not yet compared its clock with those of its peers, so we use its time only
         // if we have no other member's.
-        if let Some(time_ms) = status.time_ms
-            && is_fresh
-            && self.replicas.is_current_round(round)
-            && !(status.recovering && self.clock.follows_members())
+        let has_better_time = status.recovering && self.clock.follows_members();
+        if is_fresh
+            && !has_better_time
+            && let Some(time_ms) = status.time_ms
         {
             self.clock.on_status(now, time_ms);
         }
 
-        let (requests, _, mut cx) = self.split(now);
+        let Split { requests, mut cx, .. } = self.split(now);
         requests.on_status(&mut cx, replica, &status);
-        let dispatcher = requests.dispatcher_mut();
-        cx.replicas.on_status(is_fresh.then_some(now), replica, round, status);
+        cx.replicas.on_status(arrived_at, replica, round, status);
+
+        // Requests are also deferred until a status shows the nearest replica or the current period.
         if cx.verifier.is_verified() {
-            dispatcher.release_held(&mut cx, replica);
+            requests.dispatcher_mut().send_deferred(&mut cx, replica);
         }
     }
 
@@ -1027,73 +989,265 @@ impl Session {
             self.requests.dispatcher_mut().on_unreadable_reply(id, problem);
         }
     }
+}
 
-    // ---- after each input ----
-
+// The work after each input, and the helpers of all groups above.
+impl Session {
     /// Makes all progress that is possible now, and queues the resulting polls and status requests.
     fn advance(&mut self, now: Duration) {
-        let version = self.replicas.directory().version();
-        let have_members_changed =
-            std::mem::replace(&mut self.directory_version, version) != version;
-        let (requests, subscription, mut cx) = self.split(now);
+        let directory_version = self.replicas.directory().version();
+        let have_members_changed = directory_version != self.directory_version;
+        self.directory_version = directory_version;
+
+        let Split { requests, subscription, mut cx } = self.split(now);
         if have_members_changed {
             requests.dispatcher_mut().on_members_changed(&mut cx);
             subscription.on_members_changed(cx.replicas);
         }
 
         requests.advance(&mut cx);
+
+        // The session has seen whatever a notification reports, so later requests must depend on it.
         let poll = subscription
             .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.verifier, token));
-        if let Some((address, poll)) = poll {
+        if let Some(OutgoingPoll { to, poll }) = poll {
             let codec = self.verifier.request_codec(self.setup.codec, self.seen());
-            self.send(self.subscription.poll_codec(codec), address, &Packet::Poll(poll));
+            self.send(self.subscription.poll_codec(codec), to, &Packet::Poll(poll));
         }
 
-        if self.report_final_loss() || self.check_dependencies(now) {
-            return self.start_over(now);
+        let is_lost = self.report_loss_by_restore() || self.are_dependencies_unreachable(now);
+        if is_lost {
+            // This calls `advance` again, with a session that has no dependencies left to lose.
+            self.start_over(now);
+            return;
         }
 
-        for (address, request) in self.replicas.take_status_requests(now) {
+        // All steps above can ask for statuses, so these requests leave last.
+        for request in self.replicas.take_status_requests(now) {
             self.verifier.on_status_request();
-            self.send(self.setup.codec, address, &request);
+            self.send(self.setup.codec, request.to, &request.packet);
         }
+
         self.requests.end_keyed();
+        self.requests.assert_invariants();
     }
 
+    /// Turns each [`Refusal::Restored`] into [`ClientError::SessionLost`], if the session is
+    /// [`SessionKind::Own`]. That refusal means that a restore has lost some dependencies for good. Returns
+    /// whether there was any.
+    fn report_loss_by_restore(&mut self) -> bool {
+        // The other kinds have their dependencies from a token, whose owner must learn why it is refused.
+        if self.kind() != SessionKind::Own {
+            return false;
+        }
+
+        let mut is_lost = false;
+        for completion in self.requests.completions().chain(self.subscription.own_completions()) {
+            if matches!(completion.result, Err(ClientError::Refused(Refusal::Restored))) {
+                completion.result = Err(ClientError::SessionLost { may_take_effect: false });
+                is_lost = true;
+            }
+        }
+        is_lost
+    }
+
+    /// Begins or continues the search for a replica with the session's dependencies, if an operation may be
+    /// blocked on them. Returns true if there is none, so that the session must start over.
+    fn are_dependencies_unreachable(&mut self, now: Duration) -> bool {
+        if self.replicas.take_dependency_check() {
+            self.begin_dependency_check();
+        }
+
+        // The caller must learn of a loss, so the check pauses while no operation could report it.
+        if self.dependency_check.is_none() || !self.can_report_loss() {
+            return false;
+        }
+        let check = self.dependency_check.as_mut().expect("a check is running");
+
+        // A server's session that may use only one replica need not hear the others. Its client can send the
+        // token to another server.
+        if self.setup.kind == SessionKind::Lent
+            && let Some(pinned) = self.replicas.pinned_replica()
+            && check.is_unreachable_at(pinned)
+        {
+            return true;
+        }
+
+        match check.poll(now, &mut self.replicas, self.requests.needs_member()) {
+            Availability::Undecided => false,
+            Availability::Available => {
+                self.dependency_check = None;
+                false
+            }
+            Availability::Unreachable => true,
+        }
+    }
+
+    /// Reacts to an operation that may be blocked on the session's dependencies.
+    fn begin_dependency_check(&mut self) {
+        let keeps_waiting = self.kind() == SessionKind::Named;
+        #[cfg(feature = "seeded-bugs")]
+        let keeps_waiting = keeps_waiting
+            || crate::seeded_bugs::RuntimeSwitch::AwaitsUnreachableUpdates.is_active();
+
+        if keeps_waiting || !self.can_report_loss() {
+            // The session will not start over. But if the request times out, the statuses let its error name
+            // the missing updates.
+            self.replicas.request_all_statuses();
+        } else if self.dependency_check.is_none() {
+            self.dependency_check = Some(DependencyCheck::new(self.seen().clone()));
+        }
+    }
+
+    /// Returns whether a caller waits for an operation that can fail with [`ClientError::SessionLost`].
+    fn can_report_loss(&self) -> bool {
+        self.requests.can_report_loss() || self.subscription.waiter_count() > 0
+    }
+
+    /// Drops all that concerns the dependencies of the previous session, after a restart.
+    fn forget_dependencies(&mut self) {
+        self.replicas.set_first_choice(None);
+        self.dependency_check = None;
+        self.verifier.restart();
+    }
+
+    /// Moves the first poll of a subscription to a cursor. Returns the cursor's signed timestamp.
+    fn resume_at(
+        &self,
+        cursor: &WatchCursor,
+        poll: &mut Poll,
+    ) -> Result<Option<Claim>, SessionError> {
+        let (resume_point, proof) = cursor.open(self.setup.codec)?;
+
+        // If we are not sure of the cluster's secret, we leave the verification to the replica.
+        let secret = self.verifier.confirmed_secret(self.seen());
+        if secret.is_some() && !resume_point.is_issued_with(secret, proof) {
+            return Err(SessionError::NotIssued);
+        }
+
+        poll.ts = resume_point.ts;
+        poll.answer = Some(resume_point.answer);
+        poll.last_key = resume_point.last_key;
+        poll.proof = proof;
+
+        let mut claims = cursor.session().claims(self.setup.codec)?;
+        Ok(claims.pop())
+    }
+
+    fn token_at(&self, time: TokenTime) -> SessionToken {
+        self.verifier.token(self.setup.codec.cluster, self.seen(), self.state().label.period, time)
+    }
+
+    fn client_id(&self) -> ClientId {
+        self.requests.dispatcher().client_id()
+    }
+
+    /// Returns the number of operations without a result.
+    fn open_count(&self) -> usize {
+        self.requests.count() + self.subscription.waiter_count()
+    }
+
+    /// Returns when to measure the response times of other replicas. An idle session does not measure.
+    fn probe_deadline(&self) -> Option<Duration> {
+        if !self.requests.dispatcher().needs_probes() {
+            return None;
+        }
+        self.replicas.probe_deadline()
+    }
+
+    /// Queues a packet. One that cannot be encoded counts as lost, so its operation times out.
     fn send(&mut self, codec: Codec, to: SocketAddr, packet: &Packet) {
-        let me = Sender::FrontEnd(self.requests.dispatcher().client_id());
-        if let Ok(bytes) = codec.encode(me, packet) {
+        if let Ok(bytes) = codec.encode(Sender::FrontEnd(self.client_id()), packet) {
             self.outbox.push_back(Transmit { to, bytes });
         }
     }
 
-    fn probe_deadline(&self) -> Option<Duration> {
-        if self.requests.dispatcher().needs_probes() {
-            self.replicas.probe_deadline()
-        } else {
-            None
-        }
+    /// Splits the session into parts that can be borrowed independently. Also refreshes the time that new
+    /// updates will carry, because every update is created through the result.
+    fn split(&mut self, now: Duration) -> Split<'_> {
+        self.requests.dispatcher_mut().set_time(self.clock.time_ms(now));
+
+        let Self { setup, requests, replicas, subscription, verifier, outbox, .. } = self;
+        let cx = SessionParts { now, setup, replicas, verifier, outbox };
+        Split { requests, subscription, cx }
+    }
+}
+
+/// The two parts of a [`Session`] that run operations, and the context that both need.
+struct Split<'a> {
+    requests: &'a mut Requests,
+    subscription: &'a mut Subscription,
+    cx: SessionParts<'a>,
+}
+
+/// The current time, and the parts of a [`Session`] that it lends to its requests and to its subscription.
+struct SessionParts<'a> {
+    now: Duration,
+    setup: &'a ClientSetup,
+    replicas: &'a mut Replicas,
+    verifier: &'a mut TokenVerifier,
+    outbox: &'a mut VecDeque<Transmit>,
+}
+
+impl SessionParts<'_> {
+    /// Asks all replicas for their status, to find one that reaches a quorum. Returns the deadline for their
+    /// replies, which allows for a handshake and a round trip.
+    fn search_quorum(&mut self) -> Duration {
+        self.replicas.request_all_statuses();
+        self.now + self.setup.retry_after + self.replicas.longest_round_trip() * 2
     }
 
-    /// Splits the session into parts that can be borrowed independently. Also refreshes the time that new
-    /// updates will carry.
-    fn split(&mut self, now: Duration) -> (&mut Requests, &mut Subscription, SessionParts<'_>) {
-        self.requests.dispatcher_mut().set_time(self.clock.time_ms(now));
-        let Self { setup, requests, replicas, subscription, verifier, outbox, .. } = self;
-        (requests, subscription, SessionParts { now, setup, replicas, verifier, outbox })
+    /// Returns the deadline of an operation that begins now.
+    fn deadline(&self) -> Duration {
+        self.now.saturating_add(self.setup.give_up_after)
+    }
+}
+
+/// The replica from which a packet comes.
+#[derive(Clone, Copy)]
+struct Source {
+    contact: Contact,
+    /// The name that the replica gives itself.
+    name: MemberName,
+    /// `None` if the header has no secret, so that there is nothing to verify tokens with.
+    issuer: Option<Issuer>,
+}
+
+impl Source {
+    fn is_read_replica(self) -> bool {
+        self.name.id == ReplicaId::READ_REPLICA
+    }
+}
+
+/// Returns whether the session may act on a packet, given the verdict on its sender.
+fn is_usable(packet: &Packet, verdict: Verdict) -> bool {
+    match verdict {
+        Verdict::Accepted => true,
+        Verdict::Outdated => false,
+        // A request that was sent before the session merged a token with lost updates must still get its
+        // reply. Only statuses are dropped, so that the session does not catch up.
+        Verdict::Refuted(Refusal::Restored) => {
+            !matches!(packet, Packet::Status(..) | Packet::Relay(_))
+        }
+        // The sender's timestamps may mean nothing to this session, but a refusal still ends its request. The
+        // reply to a poll can be such a refusal.
+        Verdict::NeedsLosses | Verdict::Refuted(_) => {
+            matches!(packet, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. })
+        }
     }
 }
 
 /// Returns how many timestamp entries (slots for members) the sender's configuration has, if the packet
-/// reveals it.
-///
-/// The timestamp in a reply gives only a lower bound, which is returned only if it exceeds the expected
-/// number.
+/// reveals it. Another number than the session expects shows that its config file lists the wrong members.
 fn entry_count_in(packet: &Packet, codec: Codec) -> Option<usize> {
     match packet {
-        Packet::Status(_, status) => Some(status.lag.len()).filter(|count| *count > 0),
-        Packet::Message(Message::UpdateReply { ts, .. } | Message::QueryReply { ts, .. }) => {
-            Some(ts.len()).filter(|count| *count > codec.membership.replicas.into())
+        // A status reports the lag of each entry, unless it reports none.
+        Packet::Status(_, status) if !status.lag.is_empty() => Some(status.lag.len()),
+        // The timestamp in a reply gives only a lower bound, so it matters only if it is longer than expected.
+        Packet::Message(Message::UpdateReply { ts, .. } | Message::QueryReply { ts, .. })
+            if ts.len() > usize::from(codec.membership.replicas) =>
+        {
+            Some(ts.len())
         }
         _ => None,
     }

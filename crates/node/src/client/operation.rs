@@ -111,6 +111,7 @@ pub struct Completion {
 }
 
 impl Completion {
+    /// Creates the completion of an operation, with no addresses in `sent_to`.
     pub(super) fn new(id: OperationId, result: Result<Output, ClientError>) -> Self {
         Self { id, result, sent_to: Vec::new() }
     }
@@ -142,18 +143,23 @@ impl Acknowledged<ErasedOp> {
 /// verification.
 #[derive(Clone, Debug)]
 pub struct CausalContext {
+    /// The session's timestamp.
     pub(super) seen: Timestamp,
     /// The address of a replica that has applied these updates, if one is known.
     pub(super) replica: Option<SocketAddr>,
+    /// The cluster configuration, if the session knows it.
     pub(super) configuration: Option<KnownConfiguration>,
+    /// The cluster and the timeline to which `seen` belongs, if the session has learnt them.
     pub(super) issuer: Option<Issuer>,
+    /// The latest period that the session knows.
     pub(super) period: Period,
     /// The session's wall-clock time when the context was created, in milliseconds since 1970.
     pub(super) time_ms: u64,
 }
 
-/// An update with an idempotency key needs a session token. Its client can save a round trip by reusing the
-/// token from its last response, and then sends these parameters.
+/// The parameters of an update that reuses the session token from its client's last response.
+///
+/// An update with an idempotency key needs a token, and reusing one saves the round trip for a new one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TokenReuse {
     /// The milliseconds from that response to the call. They are added to the time in the token, and must be
@@ -211,6 +217,7 @@ impl IdempotencyKey {
 
         digest.update(period.to_be_bytes());
         digest.update(time_ms.to_be_bytes());
+
         // Skip zeros, because a joining member adds a zero to each timestamp, which must not change the
         // identifier.
         for (origin, count) in prev.entries().filter(|(_, count)| *count > 0) {

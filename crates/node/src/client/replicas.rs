@@ -9,7 +9,7 @@
 //! *lookup* resolves a host name. In a status, `replica_ts` covers the updates that the replica has logged,
 //! and `value_ts` those that it has applied.
 
-use super::directory::{Contact, KnownConfiguration, ReplicaDirectory, SenderInfo};
+use super::directory::{Contact, HostName, KnownConfiguration, ReplicaDirectory, SenderInfo};
 use crate::{
     client::{ClientError, ClientSetup, MissingUpdates, UnavailableDependencies},
     transport::Link,
@@ -61,11 +61,17 @@ pub enum Route {
     Only(ReplicaId),
 }
 
+/// A request for a status that is ready to be sent.
+pub(super) struct StatusRequest {
+    pub to: SocketAddr,
+    pub packet: Packet,
+}
+
 /// A session's knowledge of the replicas, and its policy for choosing among them.
 pub(super) struct Replicas {
     directory: ReplicaDirectory,
-    /// The measurements of each contact.
-    replicas: Vec<ReplicaStats>,
+    /// The measurements of each contact in `directory`, indexed by [`Contact`].
+    stats: Vec<ReplicaStats>,
     route: Route,
     /// Breaks ties between replicas of equal cost. It is the client's identifier, so that clients spread over
     /// the replicas.
@@ -82,6 +88,7 @@ pub(super) struct Replicas {
     needs_lookup: bool,
     /// Whether a replica has become silent since the last status requests, so that it may have left.
     needs_discovery: bool,
+    /// The earliest time at which the session may ask all addresses again.
     next_discovery_at: Duration,
     /// Whether an operation may be waiting for missing dependencies.
     needs_dependency_check: bool,
@@ -92,9 +99,11 @@ pub(super) struct Replicas {
     status_round: u32,
     /// Whether the replicas should send their gossip together with the statuses of this round.
     hurries_gossip: bool,
-    /// The status requests that the session has not sent yet, each with its round.
-    status_requests: Vec<(Contact, u32)>,
+    /// The status requests that the session has not sent yet.
+    status_requests: Vec<UnsentRequest>,
+    /// When the next probes are due.
     probe_at: Duration,
+    /// The position among the replicas in use at which the next probes begin.
     next_to_probe: usize,
 }
 
@@ -114,11 +123,25 @@ struct ReplicaStats {
     probed_at: Option<Duration>,
     /// When the first request for a status was sent. Its answer gives the first response time.
     first_asked_at: Option<Duration>,
-    /// The round and the time of the last status request, until a status arrives.
-    asked: Option<(u32, Duration)>,
+    /// The last status request, until its reply arrives.
+    asked: Option<SentRequest>,
+    /// The transport's measurements of the connection.
     link: Link,
     /// The round trip to this replica, according to the last status of another one.
     reported_round_trip: Duration,
+}
+
+/// A status request that waits for [`Replicas::take_status_requests`].
+struct UnsentRequest {
+    replica: Contact,
+    round: u32,
+}
+
+/// A status request that has no reply yet.
+#[derive(Clone, Copy)]
+struct SentRequest {
+    round: u32,
+    sent_at: Duration,
 }
 
 impl Replicas {
@@ -130,7 +153,7 @@ impl Replicas {
         );
 
         let mut replicas = Self {
-            replicas: (0..directory.len()).map(|_| ReplicaStats::default()).collect(),
+            stats: (0..directory.len()).map(|_| ReplicaStats::default()).collect(),
             directory,
             route: Route::Fastest,
             rotation: setup.client.0,
@@ -161,10 +184,12 @@ impl Replicas {
 
     // ---- members and addresses ----
 
+    /// Returns the addresses that the session knows, and their roles.
     pub fn directory(&self) -> &ReplicaDirectory {
         &self.directory
     }
 
+    /// Returns the address of a replica, or `None` while its host name is not resolved.
     pub fn address(&self, replica: Contact) -> Option<SocketAddr> {
         self.directory.address(replica)
     }
@@ -177,16 +202,20 @@ impl Replicas {
         sender_info: SenderInfo,
         retry_after: Duration,
     ) -> bool {
-        let timeout = retry_after + self.link(from).round_trip + self.link(from).delay;
+        let link = self.link(from);
+        let timeout = retry_after + link.round_trip + link.delay;
+
         let must_ask = self.directory.on_reply(now, from, sender_info, timeout);
         self.sync_with_directory();
         must_ask
     }
 
+    /// Handles the reply to a request for the configuration. `from` is its source address, if that is known.
     pub fn on_description(&mut self, from: Option<SocketAddr>, description: Description) {
         self.change_configuration(|directory| directory.on_description(from, description));
     }
 
+    /// Adopts the configuration that another session has learnt, if it follows the one that we know.
     pub fn adopt_configuration(&mut self, configuration: &KnownConfiguration) {
         self.change_configuration(|directory| directory.adopt(configuration));
     }
@@ -195,53 +224,72 @@ impl Replicas {
     /// changed.
     fn change_configuration(&mut self, change: impl FnOnce(&mut ReplicaDirectory)) {
         let version = self.directory.version();
-        let is_read_replica =
-            |only: &Contact| self.directory.is_confirmed() && self.directory.is_read_replica(*only);
-        let routed_read_replica = self.pinned_replica().filter(is_read_replica);
+        let pinned_read_replica = self.pinned_read_replica();
 
         change(&mut self.directory);
         if self.directory.version() == version {
+            assert_eq!(self.stats.len(), self.directory.len(), "a new contact raises the version");
             return;
         }
 
         self.sync_with_directory();
+
         // The ids of read replicas shift when a member joins, so keep the route pointing at the same read
         // replica.
-        if let Some(id) = routed_read_replica.and_then(|contact| self.directory.id_of(contact)) {
+        if let Some(contact) = pinned_read_replica
+            && let Some(id) = self.directory.id_of(contact)
+        {
             self.route = Route::Only(id);
         }
+
+        // New members have no response time yet, so the next probes are due at once.
         self.probe_at = Duration::ZERO;
 
         // Find out who is behind the unused seed addresses, because one of them may be the only way to reach
         // a member from here.
-        let unknown = self.directory.discovery_contacts().filter(|contact| {
-            !self.directory.is_in_use(*contact) && !self.directory.has_answered(*contact)
-        });
-        self.status_requests.extend(unknown.map(|contact| (contact, self.status_round)));
+        for seed in self.directory.seeds() {
+            if !self.directory.is_in_use(seed) && !self.directory.has_answered(seed) {
+                self.status_requests
+                    .push(UnsentRequest { replica: seed, round: self.status_round });
+            }
+        }
+    }
+
+    /// Returns the replica of [`Route::Only`], if it is known to be a read replica.
+    fn pinned_read_replica(&self) -> Option<Contact> {
+        // The seeds may be incomplete, so that the id really belongs to a member.
+        if !self.directory.is_confirmed() {
+            return None;
+        }
+        self.pinned_replica().filter(|pinned| self.directory.is_read_replica(*pinned))
     }
 
     /// Creates empty measurements for the directory's new and reused contacts.
     fn sync_with_directory(&mut self) {
-        self.replicas.resize_with(self.directory.len(), ReplicaStats::default);
+        self.stats.resize_with(self.directory.len(), ReplicaStats::default);
         for contact in self.directory.take_reused() {
-            self.replicas[contact.index()] = ReplicaStats::default();
+            self.stats[contact.index()] = ReplicaStats::default();
         }
     }
 
     /// Records the result of a lookup. Returns whether the requests in flight must go to the new address.
     pub fn on_lookup(&mut self, replica: Contact, name: String, found: Option<SocketAddr>) -> bool {
-        let has_changed = self.directory.on_lookup(replica, name, found);
+        let must_resend = self.directory.on_lookup(replica, name, found);
         self.sync_with_directory();
-        if has_changed {
+
+        if must_resend {
             // Earlier measurements say nothing about the new address.
-            self.replicas[replica.index()].response_time = None;
-            self.replicas[replica.index()].penalty = Duration::ZERO;
-            self.replicas[replica.index()].asked = None;
+            let stats = &mut self.stats[replica.index()];
+            stats.response_time = None;
+            stats.penalty = Duration::ZERO;
+            stats.asked = None;
         }
-        has_changed
+        must_resend
     }
 
-    pub fn take_host_names(&mut self) -> Option<Vec<(Contact, String)>> {
+    /// Returns the host names from the configuration that need lookups, if they have changed since the last
+    /// call.
+    pub fn take_host_names(&mut self) -> Option<Vec<HostName>> {
         self.directory.take_host_names()
     }
 
@@ -254,21 +302,30 @@ impl Replicas {
             return Some(ClientError::NoSuchReplica(id));
         }
 
-        let is_allowed =
-            |replica: &Contact| self.route == Route::Fastest || self.is_on_route(*replica);
-        let allowed = self.directory.discovery_contacts().filter(is_allowed);
-        let names: Option<Vec<_>> =
-            allowed.map(|replica| self.directory.unresolved(replica).cloned()).collect();
-        names.filter(|names| !names.is_empty()).map(ClientError::NoAddress)
+        let mut names = Vec::new();
+        for replica in self.directory.discovery_contacts() {
+            // Without a pinned replica, even a spare seed counts, because it can lead to the cluster.
+            if self.route != Route::Fastest && !self.is_on_route(replica) {
+                continue;
+            }
+            match self.directory.unresolved(replica) {
+                Some(name) => names.push(name.clone()),
+                // This replica has an address, or can still get one.
+                None => return None,
+            }
+        }
+
+        if names.is_empty() { None } else { Some(ClientError::NoAddress(names)) }
     }
 
     /// Returns whether a status of this round has shown that no replica has this id.
     pub fn is_unknown(&self, id: ReplicaId) -> bool {
-        self.directory.contact_of(id).is_none()
-            && !self.directory.is_outdated()
-            && self.statuses().next().is_some()
+        // Any status would have revealed a newer configuration, in which the id could exist.
+        let is_up_to_date = !self.directory.is_outdated() && self.statuses().next().is_some();
+        is_up_to_date && self.directory.contact_of(id).is_none()
     }
 
+    /// Returns whether the caller should resolve all host names again, because a replica is silent.
     pub fn needs_lookup(&self) -> bool {
         self.needs_lookup
     }
@@ -282,10 +339,12 @@ impl Replicas {
 
     // ---- selection ----
 
+    /// Returns which replicas may get the requests of the session.
     pub fn route(&self) -> Route {
         self.route
     }
 
+    /// Sets which replicas may get the requests of the session.
     pub fn set_route(&mut self, route: Route) {
         self.route = route;
     }
@@ -299,8 +358,11 @@ impl Replicas {
 
     /// Returns whether the session's [`Route`] allows this replica.
     pub fn is_on_route(&self, replica: Contact) -> bool {
-        let id = self.directory.id_of(replica);
-        id.is_some_and(|id| self.route == Route::Fastest || self.route == Route::Only(id))
+        let Some(id) = self.directory.id_of(replica) else { return false };
+        match self.route {
+            Route::Fastest => true,
+            Route::Only(only) => id == only,
+        }
     }
 
     /// Returns the replica of [`Route::Only`], if the session knows it.
@@ -316,18 +378,22 @@ impl Replicas {
         self.route != Route::Fastest && self.directory.is_misnumbered()
     }
 
+    /// Returns the replica that counts as the fastest while it answers.
     pub fn preferred(&self) -> Option<Contact> {
         self.preferred
     }
 
+    /// Makes a replica count as the fastest while it answers. An unknown id ends the preference.
     pub fn prefer(&mut self, replica: ReplicaId) {
         self.preferred = self.directory.contact_of(replica);
     }
 
+    /// Returns the replica that gets the next request, because it has applied all its dependencies.
     pub fn first_choice(&self) -> Option<Contact> {
         self.first_choice
     }
 
+    /// Sets the replica that the next [`Replicas::select`] tries first, regardless of its cost.
     pub fn set_first_choice(&mut self, replica: Option<Contact>) {
         self.first_choice = replica;
     }
@@ -342,31 +408,53 @@ impl Replicas {
         self.route == Route::Fastest && self.preferred.is_none()
     }
 
-    /// Selects the replica for a message to this destination, but none of `excluded`.
+    /// Selects the replica for a message to this destination, but none of `excluded`. Uses up the
+    /// [`Replicas::first_choice`].
     pub fn select(&mut self, to: Destination, excluded: &[Contact]) -> Option<Contact> {
-        let first = self.first_choice.take();
-        let is_allowed =
-            |replica: &Contact| !excluded.contains(replica) && self.directory.is_in_use(*replica);
-        if let Some(first) = first.filter(is_allowed) {
+        if let Some(first) = self.first_choice.take()
+            && self.directory.is_in_use(first)
+            && !excluded.contains(&first)
+        {
             self.is_searching = false;
             return Some(first);
         }
 
-        if let (Destination::Replica(id), _) | (_, Route::Only(id)) = (to, self.route) {
-            let Some(only) = self.directory.contact_of(id) else {
-                // The id may belong to a new member. Any status reveals whether there is a newer
-                // configuration.
-                self.request_all_statuses();
-                return None;
-            };
-            return Some(only).filter(is_allowed);
+        match (to, self.route) {
+            (Destination::Replica(id), _) => self.select_by_id(id, excluded),
+            (_, Route::Only(id)) => self.select_by_id(id, excluded),
+            (_, Route::Fastest) => self.select_by_cost(to, excluded),
+        }
+    }
+
+    /// Selects the replica with this id, unless it is unknown or one of `excluded`.
+    fn select_by_id(&mut self, id: ReplicaId, excluded: &[Contact]) -> Option<Contact> {
+        let Some(replica) = self.directory.contact_of(id) else {
+            // The id may belong to a new member. Any status reveals whether there is a newer configuration.
+            self.request_all_statuses();
+            return None;
+        };
+        assert!(self.directory.is_in_use(replica), "a spare contact has no replica id");
+
+        if excluded.contains(&replica) { None } else { Some(replica) }
+    }
+
+    /// Selects the fastest replica that can serve this destination, but none of `excluded`.
+    fn select_by_cost(&self, to: Destination, excluded: &[Contact]) -> Option<Contact> {
+        let needs_member = to == Destination::AnyMember;
+        let candidates = || {
+            self.directory
+                .in_use()
+                .filter(|replica| !excluded.contains(replica))
+                .filter(|replica| !needs_member || self.directory.is_member(*replica))
+        };
+
+        let resolved = candidates().filter(|replica| self.address(*replica).is_some());
+        if let Some(fastest) = self.fastest(resolved) {
+            return Some(fastest);
         }
 
-        let is_able =
-            |replica: &Contact| to != Destination::AnyMember || self.directory.is_member(*replica);
-        let allowed = || self.directory.in_use().filter(is_allowed).filter(is_able);
-        let reachable = allowed().filter(|replica| self.address(*replica).is_some());
-        self.fastest(reachable).or_else(|| self.fastest(allowed()))
+        // No candidate has an address yet, so the request has to wait for a lookup.
+        self.fastest(candidates())
     }
 
     /// Returns the fastest of these replicas.
@@ -376,13 +464,13 @@ impl Replicas {
 
     /// Returns the rank of a replica in this client's order for breaking ties.
     fn tie_break_rank(&self, replica: Contact) -> u64 {
-        let count = self.replicas.len() as u64;
+        let count = self.stats.len() as u64;
         (u64::from(replica.0) + count - self.rotation % count) % count
     }
 
     /// Returns the time that a request at this replica is expected to take.
     pub fn cost(&self, replica: Contact) -> Duration {
-        let ReplicaStats { response_time, penalty, link, .. } = self.replicas[replica.index()];
+        let ReplicaStats { response_time, penalty, link, .. } = self.stats[replica.index()];
         if self.is_avoided(replica) {
             return penalty + AVOIDED_READ_REPLICA_COST;
         }
@@ -392,13 +480,18 @@ impl Replicas {
 
         // A probe passes the queue of updates, so it makes a busy replica look faster than it is.
         let time = response_time.unwrap_or(UNKNOWN_RESPONSE_TIME).max(link.delay);
-        penalty + if self.current == Some(replica) { time / STICKINESS } else { time }
+        if self.current == Some(replica) {
+            return penalty + time / STICKINESS;
+        }
+        penalty + time
     }
 
+    /// Returns the updates that only a read replica has, and that no member can get.
     pub fn stranded(&self) -> Option<&Timestamp> {
         self.stranded.as_ref()
     }
 
+    /// Makes the session avoid read replicas until a member can get these updates.
     pub fn set_stranded(&mut self, updates: Option<Timestamp>) {
         self.stranded = updates;
     }
@@ -410,14 +503,19 @@ impl Replicas {
 
     // ---- links ----
 
+    /// Reads the transport's measurements of the connection to each address.
     pub fn measure_links(&mut self, link: impl Fn(SocketAddr) -> Option<Link>) {
-        for (contact, replica) in (0..).map(Contact).zip(&mut self.replicas) {
-            replica.link = self.directory.address(contact).and_then(&link).unwrap_or_default();
+        for (contact, stats) in (0..).map(Contact).zip(&mut self.stats) {
+            stats.link = match self.directory.address(contact) {
+                Some(address) => link(address).unwrap_or_default(),
+                None => Link::default(),
+            };
         }
     }
 
+    /// Returns the connection to a replica as of the last [`Replicas::measure_links`].
     pub fn link(&self, replica: Contact) -> Link {
-        self.replicas[replica.index()].link
+        self.stats[replica.index()].link
     }
 
     /// Returns whether a message that has had no reply for the time `waited` is only waiting for its turn at
@@ -427,20 +525,35 @@ impl Replicas {
     /// than another member.
     pub fn is_queued_at(&self, replica: Contact, waited: Duration) -> bool {
         let link = self.link(replica);
-        let is_much_faster =
-            |other| other != replica && self.cost(other) * SLOW_DISK_LEFT_FROM < link.delay;
-        let should_leave = || {
-            link.is_stalled() || link.has_slow_disk && self.directory.members().any(is_much_faster)
-        };
+        if !link.may_be_queued(waited) {
+            return false;
+        }
 
-        link.may_be_queued(waited) && !(self.route == Route::Fastest && should_leave())
+        // A pinned session has no other replica to turn to.
+        if self.route != Route::Fastest {
+            return true;
+        }
+
+        if link.is_stalled() {
+            return false;
+        }
+        if link.has_slow_disk {
+            let mut others = self.directory.members().filter(|member| *member != replica);
+            let is_another_much_faster =
+                others.any(|other| self.cost(other) * SLOW_DISK_LEFT_FROM < link.delay);
+            return !is_another_much_faster;
+        }
+        true
     }
 
     /// Returns the round trip to the most distant member, from here or from another replica.
     pub fn longest_round_trip(&self) -> Duration {
-        let members = self.directory.members().map(|member| &self.replicas[member.index()]);
-        let known = members.map(|replica| replica.link.round_trip.max(replica.reported_round_trip));
-        known.max().unwrap_or_default()
+        let mut longest = Duration::ZERO;
+        for member in self.directory.members() {
+            let stats = &self.stats[member.index()];
+            longest = longest.max(stats.link.round_trip).max(stats.reported_round_trip);
+        }
+        longest
     }
 
     // ---- response times ----
@@ -450,46 +563,54 @@ impl Replicas {
         self.current = Some(replica);
         self.is_searching = false;
         self.needs_lookup = false;
-        let replica = &mut self.replicas[replica.index()];
-        replica.overdue = None;
+
+        let stats = &mut self.stats[replica.index()];
+        stats.overdue = None;
         match after {
-            Some(after) => replica.measure(after),
-            None => replica.penalty = Duration::ZERO,
+            Some(after) => stats.measure(after),
+            None => stats.penalty = Duration::ZERO,
         }
     }
 
     /// Records that another replica answered first. `after` is a lower bound for this replica's response
     /// time.
     pub fn on_slower_than(&mut self, replica: Contact, after: Duration) {
-        let replica = &mut self.replicas[replica.index()];
-        if replica.penalty.is_zero() && replica.response_time.is_none_or(|time| time < after) {
-            replica.measure(after);
+        // A sample would lift the penalty, although the replica has not answered.
+        if self.is_penalised(replica) {
+            return;
+        }
+
+        // A lower bound is news only if it exceeds the estimate.
+        let stats = &mut self.stats[replica.index()];
+        if stats.response_time.is_none_or(|time| time < after) {
+            stats.measure(after);
         }
     }
 
     /// Records that another replica has answered a query with these dependencies, which this one got too.
     pub fn on_query_overtaken(&mut self, replica: Contact, prev: &Timestamp) {
         if self.is_penalised(replica) {
-            self.replicas[replica.index()].overdue = Some(prev.clone());
+            self.stats[replica.index()].overdue = Some(prev.clone());
         }
     }
 
     /// Records that a replica timed out or refused a request, so that others are preferred.
     pub fn penalise(&mut self, replica: Contact) {
-        let penalty = &mut self.replicas[replica.index()].penalty;
+        let penalty = &mut self.stats[replica.index()].penalty;
         *penalty = (*penalty * 2).clamp(PENALTY_MIN, PENALTY_MAX);
     }
 
+    /// Returns whether a replica still has a penalty, for example from a timeout or a refusal.
     pub fn is_penalised(&self, replica: Contact) -> bool {
-        !self.replicas[replica.index()].penalty.is_zero()
+        !self.stats[replica.index()].penalty.is_zero()
     }
 
     /// Penalises the silent replicas and clears the penalties of all others, whose requests timed out only
     /// because dependencies were missing.
     pub fn avoid_silent(&mut self, has_answered: impl Fn(Contact) -> bool) {
-        for (contact, replica) in (0..).map(Contact).zip(&mut self.replicas) {
-            replica.penalty = if has_answered(contact) { Duration::ZERO } else { PENALTY_MIN };
-            replica.overdue = None;
+        for (contact, stats) in (0..).map(Contact).zip(&mut self.stats) {
+            stats.penalty = if has_answered(contact) { Duration::ZERO } else { PENALTY_MIN };
+            stats.overdue = None;
         }
     }
 
@@ -498,44 +619,46 @@ impl Replicas {
     /// This turns false a little before the member starts to refuse ordered updates. The session can then
     /// switch to another member before it depends on many updates that no leader can get.
     pub fn has_quorum(&self, status: &Status) -> bool {
-        2 * status.lost.len() < self.directory.members().count()
-            && !status.unreachable.contains(&ReplicaId::SEQUENCER)
+        let reaches_majority = 2 * status.lost.len() < self.directory.members().count();
+        let gets_ordered_updates = !status.unreachable.contains(&ReplicaId::SEQUENCER);
+        reaches_majority && gets_ordered_updates
     }
 
     /// Penalises a replica that reaches no quorum, but only if another member has a quorum and all updates in
     /// `seen`. If the client is partitioned together with the replica, it thus keeps using it.
     pub fn leave_isolated(&mut self, isolated: Contact, seen: &Timestamp) {
-        let is_better = |&(replica, status): &(Contact, &Status)| {
-            replica != isolated
-                && self.directory.is_member(replica)
-                && self.has_quorum(status)
-                && status.value_ts.covers(seen)
-        };
-        let costs = self.statuses().filter(is_better).map(|(replica, _)| self.cost(replica));
+        let mut alternatives = Vec::new();
+        for (replica, status) in self.statuses() {
+            let is_other_member = replica != isolated && self.directory.is_member(replica);
+            if is_other_member && self.has_quorum(status) && status.value_ts.covers(seen) {
+                alternatives.push(replica);
+            }
+        }
 
-        if let Some(cost) = costs.min() {
+        match self.fastest(alternatives.into_iter()) {
             // Exceed the better member's cost, which can still include a penalty from an earlier failure.
-            self.replicas[isolated.index()].penalty = cost + PENALTY_MIN;
-        } else {
-            self.request_all_statuses();
+            Some(better) => self.stats[isolated.index()].penalty = self.cost(better) + PENALTY_MIN,
+            // The statuses may be missing or old. New ones can show an alternative to the next call.
+            None => self.request_all_statuses(),
         }
     }
 
     /// Returns whether the response time of a replica is known.
     pub fn is_measured(&self, replica: Contact) -> bool {
-        self.replicas[replica.index()].response_time.is_some()
+        self.stats[replica.index()].response_time.is_some()
     }
 
     /// Returns the smoothed response time of the replica that has answered last, or zero if there is none.
     pub fn response_time(&self) -> Duration {
-        let current = self.current.map(|current| &self.replicas[current.index()]);
-        current.and_then(|current| current.response_time).unwrap_or_default()
+        let Some(current) = self.current else { return Duration::ZERO };
+        self.stats[current.index()].response_time.unwrap_or_default()
     }
 
     // ---- status and probes ----
 
+    /// Returns the status of a replica, if it has answered in this round.
     pub fn status(&self, replica: Contact) -> Option<&Status> {
-        self.replicas[replica.index()].status.as_deref()
+        self.stats[replica.index()].status.as_deref()
     }
 
     /// Returns the replicas that have answered in this round, with their status.
@@ -549,27 +672,32 @@ impl Replicas {
     /// Requests that depend on this update are then blocked at all other replicas. So a session asks all
     /// replicas for their status when a request takes long, and reports the missing updates when it gives up.
     pub fn missing_dependencies(&self, prev: &Timestamp) -> Option<UnavailableDependencies> {
-        let id_of = |replica| self.directory.id_of(replica);
-        let answered = self.statuses().filter_map(|(replica, _)| id_of(replica)).collect();
-
-        let mut held_anywhere = self.statuses().next()?.1.replica_ts.clone();
+        let (_, first_status) = self.statuses().next()?;
+        let mut held_anywhere = first_status.replica_ts.clone();
         for (_, status) in self.statuses() {
             held_anywhere.merge(&status.replica_ts);
         }
+        let answered =
+            self.statuses().filter_map(|(replica, _)| self.directory.id_of(replica)).collect();
 
-        let mut missing = missing_ranges(prev, &held_anywhere);
-        let mut waiting_at = None;
-        if missing.is_empty() {
-            // Each update exists somewhere, but a single replica must have all of them. After writes on both
-            // sides of a partition none does, so report the one that comes closest.
-            let usable = self.statuses().filter(|(replica, _)| self.is_on_route(*replica));
-            let lacks = usable.map(|(replica, status)| {
-                (id_of(replica), missing_ranges(prev, &status.replica_ts))
-            });
-            (waiting_at, missing) = lacks.min_by_key(|(_, missing)| missing.len())?;
+        let missing = missing_ranges(prev, &held_anywhere);
+        if !missing.is_empty() {
+            return Some(UnavailableDependencies { missing, answered, waiting_at: None });
         }
 
-        (!missing.is_empty()).then_some(UnavailableDependencies { missing, answered, waiting_at })
+        // Each update exists somewhere, but a single replica must have all of them. After writes on both
+        // sides of a partition none does, so report the one that comes closest.
+        let (closest, status) =
+            self.statuses()
+                .filter(|(replica, _)| self.is_on_route(*replica))
+                .min_by_key(|(_, status)| missing_ranges(prev, &status.replica_ts).len())?;
+        let missing = missing_ranges(prev, &status.replica_ts);
+        if missing.is_empty() {
+            return None;
+        }
+
+        let waiting_at = self.directory.id_of(closest);
+        Some(UnavailableDependencies { missing, answered, waiting_at })
     }
 
     /// Returns whether a status with this round answers the latest requests.
@@ -579,8 +707,8 @@ impl Replicas {
 
     /// Begins a round of status requests, in which replies to earlier ones do not count.
     pub fn forget_statuses(&mut self) {
-        for replica in &mut self.replicas {
-            replica.status = None;
+        for stats in &mut self.stats {
+            stats.status = None;
         }
         self.status_round = self.status_round.wrapping_add(1);
         self.hurries_gossip = false;
@@ -592,30 +720,33 @@ impl Replicas {
         self.hurries_gossip = true;
     }
 
+    /// Asks a replica for its status, with the next [`Replicas::take_status_requests`].
     pub fn request_status(&mut self, replica: Contact) {
         // Discard an outstanding probe, because we could not tell which of the two requests a reply answers.
-        self.replicas[replica.index()].probed_at = None;
-        self.status_requests.push((replica, self.status_round));
+        self.stats[replica.index()].probed_at = None;
+        self.status_requests.push(UnsentRequest { replica, round: self.status_round });
     }
 
     /// Returns whether the last status request to a replica has had no answer.
     pub fn awaits_status(&self, replica: Contact) -> bool {
-        self.replicas[replica.index()].asked.is_some()
+        self.stats[replica.index()].asked.is_some()
     }
 
     /// Returns whether a status request of this round is waiting for its turn at a busy replica.
     pub fn is_status_queued(&self, now: Duration, replica: Contact) -> bool {
-        self.replicas[replica.index()].asked.is_some_and(|(round, at)| {
-            round == self.status_round && self.is_queued_at(replica, now.saturating_sub(at))
-        })
+        let Some(request) = self.stats[replica.index()].asked else { return false };
+        let waited = now.saturating_sub(request.sent_at);
+        self.is_current_round(request.round) && self.is_queued_at(replica, waited)
     }
 
     /// Asks all replicas for their status. A session that is bound to a member asks only that member, because
     /// no other one can serve it.
     pub fn request_all_statuses(&mut self) {
         if let Some(member) = self.directory.relay() {
-            return self.request_status(member);
+            self.request_status(member);
+            return;
         }
+
         for replica in self.directory.in_use().collect::<Vec<_>>() {
             self.request_status(replica);
         }
@@ -626,55 +757,67 @@ impl Replicas {
         self.needs_dependency_check = true;
     }
 
+    /// Returns whether [`Replicas::request_dependency_check`] was called since the last call.
     pub fn take_dependency_check(&mut self) -> bool {
         std::mem::take(&mut self.needs_dependency_check)
     }
 
     /// Returns the status requests to send now. Different clients ask different replicas first, so that
     /// equally near replicas share the clients. A busy replica is not asked twice.
-    pub fn take_status_requests(&mut self, now: Duration) -> Vec<(SocketAddr, Packet)> {
-        self.discover_configuration(now);
-        let mut requests = std::mem::take(&mut self.status_requests);
-        requests.sort_by_key(|(replica, _)| self.tie_break_rank(*replica));
+    pub fn take_status_requests(&mut self, now: Duration) -> Vec<StatusRequest> {
+        if std::mem::take(&mut self.needs_discovery) {
+            self.discover_configuration(now);
+        }
 
-        let mut packets = Vec::new();
-        for (replica, round) in requests {
-            let Some(address) = self.directory.address(replica) else { continue };
+        let mut unsent = std::mem::take(&mut self.status_requests);
+        unsent.sort_by_key(|request| self.tie_break_rank(request.replica));
+
+        let mut requests = Vec::new();
+        for UnsentRequest { replica, round } in unsent {
+            let Some(to) = self.directory.address(replica) else { continue };
             if self.is_status_queued(now, replica) {
                 continue;
             }
-            self.replicas[replica.index()].asked = Some((round, now));
-            self.replicas[replica.index()].first_asked_at.get_or_insert(now);
 
-            let request = if self.directory.relay().is_some_and(|relay| relay != replica) {
+            let stats = &mut self.stats[replica.index()];
+            stats.asked = Some(SentRequest { round, sent_at: now });
+            stats.first_asked_at.get_or_insert(now);
+
+            let is_relayed = self.directory.relay().is_some_and(|relay| relay != replica);
+            let packet = if is_relayed {
                 let Some(peer) = self.directory.id_of(replica) else { continue };
                 Packet::Relay(Relay::FromClient { peer, round })
             } else {
                 Packet::StatusRequest { round, hurries_gossip: self.hurries_gossip }
             };
-            packets.push((address, request));
+            requests.push(StatusRequest { to, packet });
         }
-        packets
+        requests
     }
 
     /// Asks all known addresses for their status after a replica has gone silent, to discover a
-    /// reconfiguration. This is skipped if the replies so far have confirmed the seed addresses, and in a
-    /// session that is bound to a member, because its requests would all go through that member.
+    /// reconfiguration.
     fn discover_configuration(&mut self, now: Duration) {
-        let may_have_left =
-            self.directory.known_configuration().is_some() || !self.directory.is_confirmed();
-        if std::mem::take(&mut self.needs_discovery)
-            && may_have_left
-            && self.directory.len() > 1
-            && self.directory.relay().is_none()
-            && now >= self.next_discovery_at
-        {
-            self.next_discovery_at = now + DISCOVERY_INTERVAL;
+        // The replies so far have confirmed the seeds, so nothing suggests that a member has left.
+        if self.directory.is_confirmed() && self.directory.known_configuration().is_none() {
+            return;
+        }
 
-            let is_new =
-                |contact: &Contact| self.status_requests.iter().all(|(to, _)| to != contact);
-            let new: Vec<_> = self.directory.discovery_contacts().filter(is_new).collect();
-            for contact in new {
+        // There is nobody else to ask. If the session is bound to a member, all its requests would go through
+        // that member.
+        if self.directory.len() <= 1 || self.directory.relay().is_some() {
+            return;
+        }
+
+        if now < self.next_discovery_at {
+            return;
+        }
+        self.next_discovery_at = now + DISCOVERY_INTERVAL;
+
+        for contact in self.directory.discovery_contacts().collect::<Vec<_>>() {
+            let is_requested =
+                self.status_requests.iter().any(|request| request.replica == contact);
+            if !is_requested {
                 self.request_status(contact);
             }
         }
@@ -691,40 +834,50 @@ impl Replicas {
         self.is_searching = false;
         for link in &status.links {
             if let Some(peer) = self.directory.contact_of(link.peer) {
-                self.replicas[peer.index()].reported_round_trip = link.round_trip();
+                self.stats[peer.index()].reported_round_trip = link.round_trip();
             }
         }
-        if self.directory.is_member(replica) {
-            self.stranded.take_if(|updates| !status.cannot_get(updates));
+
+        // Once a member can get the stranded updates, reading them no longer keeps the session from writing.
+        let is_member = self.directory.is_member(replica);
+        if is_member && self.stranded.as_ref().is_some_and(|updates| !status.cannot_get(updates)) {
+            self.stranded = None;
         }
 
-        let is_joining =
-            self.directory.is_member(replica) && !self.directory.takes_updates(replica);
-        let replica = &mut self.replicas[replica.index()];
-        replica.asked.take_if(|(asked, _)| *asked == round);
-        let first_asked_at = replica.first_asked_at.take();
-        let first = if replica.response_time.is_none() { first_asked_at } else { None };
-        replica.overdue.take_if(|prev| status.value_ts.covers(prev));
-        // Avoid a replica that accepts no updates now, or that lags, even if it responds quickly. Whether a
-        // slow one is worth leaving depends on the session's own distance to the others.
-        if let (Some(sent), Some(arrived)) = (replica.probed_at.take().or(first), arrived)
-            && matches!(status.readiness(), Readiness::Ready | Readiness::Slow)
-            && !is_joining
-            && replica.overdue.is_none()
+        let stats = &mut self.stats[replica.index()];
+        if stats.asked.is_some_and(|request| request.round == round) {
+            stats.asked = None;
+        }
+        if stats.overdue.as_ref().is_some_and(|prev| status.value_ts.covers(prev)) {
+            stats.overdue = None;
+        }
+
+        // A sample lifts the penalty. So take none from a replica that accepts no updates now, or that lags,
+        // even if it responds quickly. Whether a slow one is worth leaving depends on the session's own
+        // distance to the others.
+        let is_ready = matches!(status.readiness(), Readiness::Ready | Readiness::Slow);
+        let is_joining = is_member && !self.directory.takes_updates(replica);
+        let is_usable = is_ready && !is_joining && stats.overdue.is_none();
+
+        let sent_at = stats.take_sample_start();
+        if is_usable
+            && let Some(sent_at) = sent_at
+            && let Some(arrived) = arrived
         {
-            replica.measure(arrived.saturating_sub(sent));
+            stats.measure(arrived.saturating_sub(sent_at));
         }
 
         // A reply to an earlier request can lack updates that were acknowledged since.
         if round == self.status_round {
-            replica.status = Some(status);
+            stats.status = Some(status);
         }
     }
 
-    /// Returns when a session in use has to call [`Replicas::probe`].
+    /// Returns when a session in use has to call [`Replicas::probe`], or `None` if it has no choice of
+    /// replicas.
     pub fn probe_deadline(&self) -> Option<Duration> {
-        (self.route == Route::Fastest && self.directory.in_use().count() > 1)
-            .then_some(self.probe_at)
+        let has_choice = self.route == Route::Fastest && self.directory.in_use().count() > 1;
+        if has_choice { Some(self.probe_at) } else { None }
     }
 
     /// Asks the next few replicas for their status, to measure their response times.
@@ -736,22 +889,36 @@ impl Replicas {
             self.next_to_probe %= all.len();
             let replica = all[self.next_to_probe];
             self.next_to_probe += 1;
+
+            // The current replica needs no probe, because its answers to requests are measured.
             if self.address(replica).is_some() && self.current != Some(replica) {
                 self.request_status(replica);
-                self.replicas[replica.index()].probed_at = Some(now);
+                self.stats[replica.index()].probed_at = Some(now);
             }
         }
     }
 
+    /// Returns whether a probe has had no reply yet.
     pub fn awaits_probe(&self) -> bool {
-        self.directory.in_use().any(|replica| self.replicas[replica.index()].probed_at.is_some())
+        self.directory.in_use().any(|replica| self.stats[replica.index()].probed_at.is_some())
     }
 }
 
 impl ReplicaStats {
-    /// Adds a sample to the moving average with a weight of 1/8, as TCP does (RFC 6298).
+    /// Returns when the request was sent that a status answers, if its response time can serve as a sample.
+    /// That holds for a probe, and for the first status request to a replica that is not measured yet.
+    fn take_sample_start(&mut self) -> Option<Duration> {
+        let probed_at = self.probed_at.take();
+        let first_asked_at = self.first_asked_at.take();
+
+        if self.response_time.is_some() { probed_at } else { probed_at.or(first_asked_at) }
+    }
+
+    /// Adds a sample to the moving average with a weight of 1/8, as TCP does (RFC 6298), and lifts the
+    /// penalty.
     fn measure(&mut self, sample: Duration) {
-        if !std::mem::take(&mut self.penalty).is_zero() {
+        if !self.penalty.is_zero() {
+            self.penalty = Duration::ZERO;
             // Measurements from before the silence are useless.
             self.response_time = None;
         }
@@ -765,8 +932,14 @@ impl ReplicaStats {
 
 /// Returns the updates in `needed` that `held` lacks, as one range for each origin.
 fn missing_ranges(needed: &Timestamp, held: &Timestamp) -> Vec<MissingUpdates> {
-    let range = |(origin, to)| MissingUpdates { origin, from: held.get(origin) + 1, to };
-    needed.entries().map(range).filter(|range| range.from <= range.to).collect()
+    let mut missing = Vec::new();
+    for (origin, to) in needed.entries() {
+        let from = held.get(origin) + 1;
+        if from <= to {
+            missing.push(MissingUpdates { origin, from, to });
+        }
+    }
+    missing
 }
 
 #[cfg(test)]

@@ -1,19 +1,39 @@
-//! The client's side of a subscription. `wire/poll.rs` defines the messages.
+//! The client's side of a subscription to the answer of a query. `wire/poll.rs` defines the messages, and
+//! `replica/subscriptions/polls.rs` is the replica's side.
 //!
-//! The session long-polls: it sends its query with a *cursor*, which says how far it has read, and the
-//! replica replies when there is news or after [`POLL_HELD_FOR`]. Each poll is self-contained, so the session
-//! can switch to another replica when a reply is missing.
+//! The session long-polls. A *poll* contains the query and a *cursor*, which says how far the subscriber has
+//! read. The replica replies with a *notification* and the next cursor when there is news, or after
+//! [`POLL_HELD_FOR`]. Each poll is self-contained, so any replica can answer it.
 //!
-//! A *progress notification* only advances the cursor. The [parent module](super) defines *token*,
-//! *timeline*, *status* and a *lost* session. The replica's side is in `replica/subscriptions/polls.rs`.
+//! # Phases
+//!
+//! 1. **Idle.** Nothing is sent until the caller submits an operation that waits for a notification, so a
+//!    slow consumer causes no backlog.
+//! 2. **Polling.** The poll goes to the fastest replica that the session's [`Route`] allows. If no
+//!    notification arrives in time, that replica is *penalised*, so that others count as faster, and the next
+//!    attempt begins. After the session's timeout, the waiting operations fail, but the cursor stays.
+//! 3. **Delivery.** A notification advances the cursor and ends all waiting operations. The subscription is
+//!    idle until the caller has taken the notification and waits again. A *progress notification* has no news
+//!    but the cursor, so most of these are skipped, and polling continues.
+//!
+//! # Terms
+//!
+//! - The *dependencies* of a session are the updates that it has seen. A *token* is their signed timestamp,
+//!   and each cursor contains one. A token from elsewhere is *unverified* until a reply confirms it.
+//! - A subscription is *resumed* if the caller has passed in a cursor from an earlier one.
+//! - A session is *lost* if no reachable replica can get its dependencies. It then starts over without any.
+//! - A *timeline* is one history of the cluster. Each restore from a backup begins a later one.
+//! - A *status* is a replica's report about itself. A replica is *isolated* if it has no contact with a
+//!   majority of the members, so that it may miss updates.
 
 use crate::{
     client::{
         ClientError, Completion, Contact, OperationId, Output, Replicas, Route, SessionParts,
     },
     wire::{
-        Claim, Codec, Notification, NotificationKind, POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll,
-        PollError, PollResult, SessionError, SessionToken,
+        Claim, Codec, CursorProof, Notification, NotificationKind, POLL_HELD_FOR,
+        PROGRESS_INTERVAL_MIN, Poll, PollError, PollResult, ResumePoint, SessionError,
+        SessionToken,
     },
 };
 use chinwag_proto::{
@@ -23,6 +43,7 @@ use chinwag_proto::{
 };
 use std::{
     collections::{BTreeSet, VecDeque},
+    mem,
     net::SocketAddr,
     time::Duration,
 };
@@ -32,10 +53,10 @@ use tracing::debug;
 /// reply can be slightly late.
 const REPLY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
 
-/// A session's subscription, and the operations that wait for it. Polls are sent only while an operation
-/// waits, so a slow consumer causes no backlog.
+/// A session's subscription, and the operations that wait for it.
 #[derive(Default)]
 pub(super) struct Subscription {
+    /// `None` while the session has no subscription.
     state: Option<PollState>,
     /// The notifications of the last reply that the caller has not taken yet, at most two. They belong to no
     /// operation, so a cancellation cannot lose them.
@@ -43,10 +64,17 @@ pub(super) struct Subscription {
     /// The operations that wait for a notification.
     waiting: BTreeSet<OperationId>,
     completions: VecDeque<Completion>,
-    /// The serial number of the last poll. Numbering continues across the subscriptions of a session.
-    polls: u64,
+    /// The serial number of the last poll. Numbering continues across the subscriptions of a session, so that
+    /// a late reply to an earlier one is ignored.
+    last_poll_number: u64,
     /// Whether the session was lost and started over, and no operation has reported this yet.
     is_session_lost: bool,
+}
+
+/// A poll for the session to send.
+pub(super) struct OutgoingPoll {
+    pub to: SocketAddr,
+    pub poll: Poll,
 }
 
 /// The cursor of an active subscription, and the state of its current poll.
@@ -58,70 +86,118 @@ struct PollState {
     /// arrives. The session does not merge it earlier, because an invalid cursor should end only the
     /// subscription, not the session.
     resumed: Option<Claim>,
-    /// The receiver of the latest poll, or `None` if there was no suitable one, and the deadline for the
-    /// reply.
-    sent: Option<(Option<Contact>, Duration)>,
-    /// When the latest poll was sent.
-    sent_at: Duration,
-    /// Whether the poll waits for the first status, which shows the nearest replica.
-    is_held: bool,
-    /// The encoded reply, until an operation waits for it.
-    reply: Option<(Contact, Timeline, Vec<u8>)>,
-    /// The number of polls without a notification since the last notification or error.
+    /// The latest attempt to get a reply to `poll`. `None` if the next one is due immediately.
+    attempt: Option<Attempt>,
+    /// The reply to `poll`, until an operation waits for it.
+    reply: Option<Reply>,
+    /// The number of attempts that have timed out since the last notification or the last reported timeout.
     failures: u32,
+    /// The latest refusal of these attempts, which becomes the error if no replica serves the poll.
     refusal: Option<Refusal>,
     /// How many updates the last cursor given to the caller covers. This limits the rate of progress
     /// notifications. It is `None` after a timeout, so that the caller learns immediately when a replica
     /// answers again.
-    reported: Option<u128>,
-    /// Whether the last reply came from a replica without contact to a quorum.
+    reported_updates: Option<u128>,
+    /// Whether the last notification came from an isolated replica.
     is_isolated: bool,
+}
+
+/// One attempt to get a reply to a poll. It has a deadline even if the poll could not be sent, so that a
+/// subscription without any replica times out too.
+struct Attempt {
+    receiver: Receiver,
+    began_at: Duration,
+    deadline: Duration,
+}
+
+/// The replica that an [`Attempt`] has selected, or the reason why there is none.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Receiver {
+    Replica(Contact),
+    /// The poll waits for the first status, whose sender counts as the nearest replica.
+    AwaitsNearest,
+    /// The session knows no replica that could get the poll.
+    Unknown,
+}
+
+/// A reply to a poll that has not been decoded yet.
+struct Reply {
+    sender: Contact,
+    /// The timeline of the sender.
+    timeline: Timeline,
+    /// A [`PollResult`], followed by the notification if there is one.
+    bytes: Vec<u8>,
+}
+
+/// A decoded reply that contains a notification.
+struct Served {
+    sender: Contact,
+    /// Whether the sender is isolated.
+    is_isolated: bool,
+    notification: Notification,
+    /// The content of the notification's cursor, at which the next poll continues.
+    resume_point: ResumePoint,
+    /// The evidence that the cluster has issued this cursor.
+    proof: CursorProof,
+}
+
+/// How the waiting operations continue.
+enum Step {
+    /// They succeed, because the caller has a notification to take, or because there is no subscription.
+    EndWaits,
+    /// They wait for the reply to the current attempt.
+    KeepWaiting,
+    /// They wait for the reply to this poll.
+    Send(Box<OutgoingPoll>),
 }
 
 impl Subscription {
     /// Replaces the subscription by one that begins with this poll. The poll gets a new number.
+    ///
+    /// If the poll continues at a cursor from the caller, `resumed` is the signed timestamp of that cursor.
     pub fn start(&mut self, mut poll: Poll, resumed: Option<Claim>) {
-        self.polls += 1;
-        poll.id.serial.number = self.polls;
-        let reported = Some(poll.ts.weight());
+        self.last_poll_number += 1;
+        poll.id.serial.number = self.last_poll_number;
+        let reported_updates = Some(poll.ts.weight());
 
         self.notifications.clear();
         self.is_session_lost = false;
         self.state = Some(PollState {
             poll,
             resumed,
-            sent: None,
-            sent_at: Duration::ZERO,
-            is_held: false,
+            attempt: None,
             reply: None,
             failures: 0,
             refusal: None,
-            reported,
+            reported_updates,
             is_isolated: false,
         });
     }
 
+    /// Ends the subscription, and discards the notifications that the caller has not taken.
     pub fn stop(&mut self) {
         self.state = None;
         self.notifications.clear();
     }
 
-    /// Makes the next wait fail with [`ClientError::SessionLost`], and restarts the subscription from
-    /// scratch. A subscription that is still at a cursor passed in by the caller keeps that cursor.
+    /// Makes the next wait fail with [`ClientError::SessionLost`], and restarts the subscription at the empty
+    /// timestamp `zero`.
     pub fn on_session_lost(&mut self, zero: &Timestamp) {
-        if let Some(PollState { poll, .. }) = self.state.take_if(|state| state.resumed.is_none()) {
-            self.start(
-                Poll {
-                    ts: zero.clone(),
-                    answer: None,
-                    proof: Default::default(),
-                    last_key: None,
-                    ..poll
-                },
-                None,
-            );
+        // A cursor from the caller is not part of the session yet, so it survives the loss.
+        if let Some(state) = &self.state
+            && state.resumed.is_none()
+        {
+            let from_scratch = Poll {
+                ts: zero.clone(),
+                answer: None,
+                proof: Default::default(),
+                last_key: None,
+                ..state.poll.clone()
+            };
+            self.start(from_scratch, None);
         }
 
+        // If the refusal of a poll has revealed the loss, the result of that wait already reports it.
         let is_reported = self
             .completions
             .iter()
@@ -132,275 +208,412 @@ impl Subscription {
     /// Returns the results that the caller has not taken yet. Returns nothing while the subscription is at a
     /// cursor passed in by the caller, because errors then concern that cursor and not the session.
     pub fn own_completions(&mut self) -> impl Iterator<Item = &mut Completion> {
-        let is_own = self.state.as_ref().is_some_and(|state| state.resumed.is_none());
-        self.completions.iter_mut().filter(move |_| is_own)
+        let count = match &self.state {
+            Some(state) if state.resumed.is_none() => self.completions.len(),
+            _ => 0,
+        };
+        self.completions.range_mut(..count)
     }
 
+    /// Returns whether the session has a subscription.
     pub fn is_active(&self) -> bool {
         self.state.is_some()
     }
 
     /// Returns the codec for the poll, whose header names the cluster and the timeline of its cursor.
     pub fn poll_codec(&self, session_codec: Codec) -> Codec {
-        match self.state.as_ref().and_then(|state| state.resumed.as_ref()) {
-            Some(claim) => Codec {
-                identity: session_codec.identity.or(Some(claim.identity())),
-                timeline: claim.timeline(),
-                ..session_codec
-            },
-            None => session_codec,
+        let Some(PollState { resumed: Some(claim), .. }) = &self.state else {
+            return session_codec;
+        };
+
+        // The session has not merged this cursor yet, so its codec does not describe it.
+        Codec {
+            identity: session_codec.identity.or(Some(claim.identity())),
+            timeline: claim.timeline(),
+            ..session_codec
         }
     }
 
+    /// Returns the number of operations that wait for a notification.
     pub fn waiter_count(&self) -> usize {
         self.waiting.len()
     }
 
+    /// Adds an operation that waits for a notification. Call [`Subscription::advance`] afterwards.
     pub fn add_waiter(&mut self, id: OperationId) {
-        self.waiting.insert(id);
+        let is_new = self.waiting.insert(id);
+        assert!(is_new, "each operation has its own identifier");
     }
 
+    /// Ends an operation without an error, if it waits for a notification.
     pub fn cancel(&mut self, id: OperationId) {
         if self.waiting.remove(&id) {
             self.completions.push_back(Completion::new(id, Ok(Output::Done)));
         }
     }
 
+    /// Returns the result of the next operation whose wait has ended.
     pub fn poll_completion(&mut self) -> Option<Completion> {
         self.completions.pop_front()
     }
 
+    /// Returns the oldest notification that the caller has not taken yet.
     pub fn take_notification(&mut self) -> Option<Notification> {
         self.notifications.pop_front()
     }
 
+    /// Returns when to call [`Subscription::advance`]. `None` while no operation waits.
     pub fn deadline(&self) -> Option<Duration> {
         if self.waiting.is_empty() {
             return None;
         }
-        let state = self.state.as_ref()?;
-        // If the subscription was replaced while an operation was waiting, its first poll is due immediately.
-        Some(state.sent.map_or(Duration::ZERO, |(_, deadline)| deadline))
+
+        match &self.state.as_ref()?.attempt {
+            Some(attempt) => Some(attempt.deadline),
+            // The subscription was replaced while an operation was waiting, so its first poll is due.
+            None => Some(Duration::ZERO),
+        }
     }
 
     /// Stores the reply to the current poll, and ignores replies to earlier ones.
-    pub fn on_reply(
-        &mut self,
-        replica: Contact,
-        timeline: Timeline,
-        id: RequestId,
-        reply: Vec<u8>,
-    ) {
-        if let Some(state) = self.state.as_mut().filter(|state| state.poll.id == id) {
-            state.reply = Some((replica, timeline, reply));
+    pub fn on_reply(&mut self, sender: Contact, timeline: Timeline, id: RequestId, bytes: Vec<u8>) {
+        if let Some(state) = &mut self.state
+            && state.poll.id == id
+        {
+            state.reply = Some(Reply { sender, timeline, bytes });
         }
     }
 
     /// Makes the poll due if its replica has left, or if it had none.
     pub fn on_members_changed(&mut self, replicas: &Replicas) {
-        let is_useful = |to| replicas.is_on_route(to) && replicas.address(to).is_some();
-        if let Some(state) = &mut self.state {
-            state.sent.take_if(|(replica, _)| !replica.is_some_and(is_useful));
+        let Some(state) = &mut self.state else { return };
+        let Some(attempt) = &state.attempt else { return };
+
+        let can_expect_reply = match attempt.receiver {
+            Receiver::Replica(replica) => {
+                replicas.is_on_route(replica) && replicas.address(replica).is_some()
+            }
+            Receiver::AwaitsNearest | Receiver::Unknown => false,
+        };
+        if !can_expect_reply {
+            state.attempt = None;
         }
     }
 
-    /// Ends the waiting operations if a notification has arrived, or returns the poll that is due and its
-    /// receiver. `merge_token` adds the updates of a notification to the session's dependencies.
+    /// Ends the waiting operations if there is a notification or an error. Otherwise returns the poll to
+    /// send, if one is due.
+    ///
+    /// `merge_token` adds the updates of a notification to the session's dependencies.
     pub fn advance(
         &mut self,
         cx: &mut SessionParts<'_>,
         merge_token: impl FnOnce(&mut SessionParts<'_>, &SessionToken) -> Result<(), SessionError>,
-    ) -> Option<(SocketAddr, Poll)> {
+    ) -> Option<OutgoingPoll> {
         if self.waiting.is_empty() {
             return None;
         }
 
-        let mut result = Ok(());
-        if std::mem::take(&mut self.is_session_lost) {
-            result = Err(ClientError::SessionLost { may_take_effect: false });
-        } else if self.is_active() && self.notifications.is_empty() {
-            result = match self.read_reply(cx, merge_token) {
-                Ok(()) if self.notifications.is_empty() => match self.next_poll(cx) {
-                    Ok(poll) => return poll,
-                    Err(error) => Err(error),
-                },
-                read => read,
-            };
-        }
-
-        for id in std::mem::take(&mut self.waiting) {
+        let result = match self.next_step(cx, merge_token) {
+            Ok(Step::KeepWaiting) => return None,
+            Ok(Step::Send(poll)) => return Some(*poll),
+            Ok(Step::EndWaits) => Ok(()),
+            Err(error) => Err(error),
+        };
+        for id in mem::take(&mut self.waiting) {
             self.completions.push_back(Completion::new(id, result.clone().map(|()| Output::Done)));
         }
         None
     }
 
-    /// Queues the notifications of the reply, if there is one.
-    fn read_reply(
+    /// Decides how the waiting operations continue. An error ends all of them.
+    fn next_step(
         &mut self,
         cx: &mut SessionParts<'_>,
         merge_token: impl FnOnce(&mut SessionParts<'_>, &SessionToken) -> Result<(), SessionError>,
-    ) -> Result<(), ClientError> {
-        let Some(state) = &mut self.state else { return Ok(()) };
-        let Some((replica, timeline, bytes)) = state.reply.take() else { return Ok(()) };
-        let Ok((result, rest)) = postcard::take_from_bytes::<PollResult>(&bytes) else {
-            return Ok(());
+    ) -> Result<Step, ClientError> {
+        if self.is_session_lost {
+            self.is_session_lost = false;
+            return Err(ClientError::SessionLost { may_take_effect: false });
+        }
+        let Some(state) = &mut self.state else { return Ok(Step::EndWaits) };
+
+        // Continue only when the caller has taken all notifications, so that they cannot pile up.
+        if !self.notifications.is_empty() {
+            return Ok(Step::EndWaits);
+        }
+
+        if let Some(reply) = state.reply.take()
+            && let Some(served) = state.read_reply(cx, reply)?
+        {
+            // Later requests of the session must not read older data than the subscriber has seen.
+            if merge_token(cx, served.notification.cursor.session()).is_err() {
+                return Err(ClientError::Refused(Refusal::UnknownSession));
+            }
+
+            self.last_poll_number += 1;
+            state.poll.id.serial.number = self.last_poll_number;
+            state.on_served(cx.replicas, served, &mut self.notifications);
+            if !self.notifications.is_empty() {
+                return Ok(Step::EndWaits);
+            }
+        }
+
+        state.keep_polling(cx)
+    }
+}
+
+impl PollState {
+    /// Decodes a reply. Fails if it contains an error that a retry cannot cure.
+    ///
+    /// Returns `None` if the reply is malformed, or a refusal that another replica may not repeat. The
+    /// attempt then runs into its deadline, as if no reply had come.
+    fn read_reply(
+        &mut self,
+        cx: &SessionParts<'_>,
+        reply: Reply,
+    ) -> Result<Option<Served>, ClientError> {
+        let Ok((result, rest)) = postcard::take_from_bytes::<PollResult>(&reply.bytes) else {
+            return Ok(None);
         };
 
-        let notification: Notification = match result {
-            PollResult::Served | PollResult::ServedInIsolation => {
-                Notification::decode(cx.setup.codec.service, rest)
-                    .map_err(ClientError::UnreadableAnswer)?
-            }
+        let is_isolated = match result {
+            PollResult::Served => false,
+            PollResult::ServedInIsolation => true,
             PollResult::Failed(PollError::AnswerTooLarge { bytes }) => {
                 return Err(ClientError::AnswerTooLarge { bytes });
             }
             PollResult::Failed(PollError::Refused(reason)) => {
-                let peer = cx.replicas.address(replica);
-                debug!(id = %state.poll.id, ?peer, ?reason, "a replica refused a poll");
+                let peer = cx.replicas.address(reply.sender);
+                debug!(id = %self.poll.id, ?peer, ?reason, "a replica refused a poll");
 
-                // This replica may be from before a restore, while another one is in the cursor's timeline.
-                let is_outdated =
-                    state.resumed.as_ref().is_some_and(|claim| timeline < claim.timeline());
-                if reason.ends_session() && !is_outdated
-                    || matches!(reason, Refusal::Encoding | Refusal::ServiceFailed)
-                {
+                if self.is_final_refusal(reason, reply.timeline) {
                     return Err(ClientError::Refused(reason));
                 }
-                state.refusal = Some(reason);
-                return Ok(());
+                self.refusal = Some(reason);
+                return Ok(None);
             }
         };
 
+        let notification = Notification::decode(cx.setup.codec.service, rest)
+            .map_err(ClientError::UnreadableAnswer)?;
         let Ok((resume_point, proof)) = notification.cursor.open(cx.setup.codec) else {
-            return Ok(());
+            return Ok(None);
         };
-        merge_token(cx, notification.cursor.session())
-            .map_err(|_| ClientError::Refused(Refusal::UnknownSession))?;
-        cx.replicas.on_answer(replica, None);
-
-        self.polls += 1;
-        state.poll.id.serial.number = self.polls;
-        state.poll.ts = resume_point.ts;
-        state.poll.answer = Some(resume_point.answer);
-        state.poll.last_key = resume_point.last_key;
-        state.poll.proof = proof;
-        state.resumed = None;
-        state.sent = None;
-        state.failures = 0;
-        state.refusal = None;
-
-        // Skip a progress notification if the cursor has hardly moved since the last one.
-        let updates = state.poll.ts.weight();
-        let has_hardly_moved =
-            state.reported.is_some_and(|last| updates < last + u128::from(PROGRESS_INTERVAL_MIN));
-
-        let is_isolated = matches!(result, PollResult::ServedInIsolation);
-        if is_isolated && cx.replicas.route() == Route::Fastest {
-            cx.replicas.leave_isolated(replica, &state.poll.ts);
-        }
-        let was_isolated = std::mem::replace(&mut state.is_isolated, is_isolated);
-        let contact_change = (was_isolated != is_isolated)
-            .then(|| Notification::contact_changed(is_isolated, notification.cursor.clone()));
-
-        if notification.kind != NotificationKind::Progress || !has_hardly_moved {
-            state.reported = Some(updates);
-            self.notifications.push_back(notification);
-        }
-        self.notifications.extend(contact_change);
-        Ok(())
+        Ok(Some(Served { sender: reply.sender, is_isolated, notification, resume_point, proof }))
     }
 
-    /// Returns the poll to send now and its receiver, unless a replica still has time to reply.
+    /// Returns whether it is useless to try other replicas after this refusal by one in `timeline`.
+    fn is_final_refusal(&self, reason: Refusal, timeline: Timeline) -> bool {
+        // The other replicas run the same service.
+        if matches!(reason, Refusal::Encoding | Refusal::ServiceFailed) {
+            return true;
+        }
+
+        // This replica may be from before a restore, while another one is in the cursor's timeline.
+        if let Some(claim) = &self.resumed
+            && timeline < claim.timeline()
+        {
+            return false;
+        }
+        reason.ends_session()
+    }
+
+    /// Moves the cursor past a notification, and queues what the caller should see of it.
+    fn on_served(
+        &mut self,
+        replicas: &mut Replicas,
+        served: Served,
+        notifications: &mut VecDeque<Notification>,
+    ) {
+        assert!(
+            notifications.is_empty(),
+            "a reply is read only after the caller has taken the last"
+        );
+        let Served { sender, is_isolated, notification, resume_point, proof } = served;
+
+        // The reply gives no response time, because the replica may have held the poll.
+        replicas.on_answer(sender, None);
+
+        self.poll.ts = resume_point.ts;
+        self.poll.answer = Some(resume_point.answer);
+        self.poll.last_key = resume_point.last_key;
+        self.poll.proof = proof;
+        self.resumed = None;
+        self.attempt = None;
+        self.failures = 0;
+        self.refusal = None;
+
+        // An isolated replica keeps answering, so no timeout would ever move us to a better one.
+        if is_isolated && replicas.route() == Route::Fastest {
+            replicas.leave_isolated(sender, &self.poll.ts);
+        }
+
+        // The caller must learn of isolation, because it would take the lack of news for a lack of changes.
+        let mut contact_change = None;
+        if is_isolated != self.is_isolated {
+            self.is_isolated = is_isolated;
+            contact_change =
+                Some(Notification::contact_changed(is_isolated, notification.cursor.clone()));
+        }
+
+        // A replica ends each quiet poll with a progress notification. That is worth waking the caller only
+        // if the cursor has moved far.
+        let updates = self.poll.ts.weight();
+        let has_moved_far = match self.reported_updates {
+            Some(reported) => updates >= reported + u128::from(PROGRESS_INTERVAL_MIN),
+            None => true,
+        };
+        if notification.kind != NotificationKind::Progress || has_moved_far {
+            self.reported_updates = Some(updates);
+            notifications.push_back(notification);
+        }
+        notifications.extend(contact_change);
+    }
+
+    /// Begins the next attempt, unless the current one still has time.
     ///
     /// Fails if the session's tokens were rejected, or if no replica has served the subscription within the
     /// session's timeout.
-    fn next_poll(
-        &mut self,
-        cx: &mut SessionParts<'_>,
-    ) -> Result<Option<(SocketAddr, Poll)>, ClientError> {
-        let Some(state) = &mut self.state else { return Ok(None) };
+    fn keep_polling(&mut self, cx: &mut SessionParts<'_>) -> Result<Step, ClientError> {
         if let Some(reason) = cx.verifier.refutation()
             && !cx.verifier.is_verified()
         {
             return Err(ClientError::Refused(reason));
         }
 
-        let timeout = poll_timeout(cx);
-        if state.is_held && !cx.replicas.is_searching_nearest() {
-            state.sent = None;
+        if let Some(attempt) = &mut self.attempt {
+            let receiver = attempt.receiver;
+            if receiver == Receiver::AwaitsNearest && !cx.replicas.is_searching_nearest() {
+                // The poll can be sent at last. Nothing has failed.
+                return Ok(self.begin_attempt(cx));
+            }
+            if !attempt.check_timeout(cx) {
+                return Ok(Step::KeepWaiting);
+            }
+            self.on_timeout(cx, receiver)?;
+        }
+        Ok(self.begin_attempt(cx))
+    }
+
+    /// Handles an attempt that has timed out. Fails if the attempts have used up the session's timeout.
+    fn on_timeout(
+        &mut self,
+        cx: &mut SessionParts<'_>,
+        receiver: Receiver,
+    ) -> Result<(), ClientError> {
+        if let Receiver::Replica(replica) = receiver {
+            debug!(id = %self.poll.id, peer = ?cx.replicas.address(replica), "a poll timed out");
+            cx.replicas.penalise(replica);
+        }
+        // The replica may have moved to another address, or left the cluster.
+        cx.replicas.request_lookup();
+
+        // `failures` does not include this attempt yet. So one failure does not count, because the caller may
+        // not have waited for the reply to the first attempt.
+        if poll_timeout(cx) * self.failures > cx.setup.give_up_after {
+            return Err(self.give_up(cx.replicas));
         }
 
-        if let Some((replica, deadline)) = &mut state.sent {
-            let replica = *replica;
-            if replica.is_some_and(|replica| cx.replicas.link(replica).is_transferring()) {
-                // A large reply may be in transit, so keep waiting.
-                *deadline = cx.now + timeout;
+        // The replica may hold the poll because it lacks updates that the cursor covers. Only statuses from
+        // after the first failure can show that.
+        if self.poll.ts.weight() > 0 {
+            if self.failures == 0 {
+                cx.replicas.forget_statuses();
             }
-            if cx.now < *deadline {
-                return Ok(None);
-            }
-
-            let overdue_by = cx.now.saturating_sub(state.sent_at + POLL_HELD_FOR);
-            let is_queued = replica.is_some_and(|at| cx.replicas.is_queued_at(at, overdue_by));
-            if is_queued && overdue_by < cx.setup.give_up_after {
-                *deadline = cx.now + cx.setup.retry_after;
-                return Ok(None);
-            }
-
-            if let Some(replica) = replica {
-                debug!(id = %state.poll.id, peer = ?cx.replicas.address(replica), "a poll timed out");
-                cx.replicas.penalise(replica);
-            }
-            cx.replicas.request_lookup();
-
-            // The first failure does not count, because the caller may not have waited for the reply.
-            if timeout * state.failures > cx.setup.give_up_after {
-                state.sent = None;
-                state.failures = 0;
-                state.reported = None;
-
-                let refusal = state.refusal.take().map(ClientError::Refused);
-                let fallback = match cx.replicas.missing_dependencies(&state.poll.ts) {
-                    Some(missing) => ClientError::DependencyUnavailable(missing),
-                    None => ClientError::TimedOut { tried: Vec::new() },
-                };
-                return Err(refusal.or(cx.replicas.address_error()).unwrap_or(fallback));
-            }
-
-            // The replica may be waiting for dependencies. Only new statuses can show that.
-            if state.poll.ts.weight() > 0 {
-                if state.failures == 0 {
-                    cx.replicas.forget_statuses();
-                }
-                cx.replicas.request_dependency_check();
-            }
-            state.failures += 1;
+            cx.replicas.request_dependency_check();
         }
+        self.failures += 1;
+        Ok(())
+    }
 
-        // A poll has no effect, so it need not wait for the verification of its dependencies.
-        state.is_held = cx.replicas.is_searching_nearest();
-        let is_target_unknown =
-            cx.replicas.route() != Route::Fastest && cx.replicas.pinned_replica().is_none();
-        if !cx.verifier.is_verified() || state.is_held || is_target_unknown {
+    /// Returns the most specific explanation of why no replica has served the poll. Keeps the cursor, so that
+    /// the caller can wait again and miss nothing.
+    fn give_up(&mut self, replicas: &Replicas) -> ClientError {
+        self.attempt = None;
+        self.failures = 0;
+        self.reported_updates = None;
+
+        if let Some(reason) = self.refusal.take() {
+            return ClientError::Refused(reason);
+        }
+        if let Some(error) = replicas.address_error() {
+            return error;
+        }
+        match replicas.missing_dependencies(&self.poll.ts) {
+            Some(missing) => ClientError::DependencyUnavailable(missing),
+            None => ClientError::TimedOut { tried: Vec::new() },
+        }
+    }
+
+    /// Selects a replica for the poll, and starts the timer for its reply.
+    fn begin_attempt(&mut self, cx: &mut SessionParts<'_>) -> Step {
+        let receiver = select_receiver(cx.replicas);
+        let deadline = cx.now + poll_timeout(cx);
+        self.attempt = Some(Attempt { receiver, began_at: cx.now, deadline });
+
+        let needs_statuses = match receiver {
+            Receiver::Replica(_) => false,
+            Receiver::AwaitsNearest => true,
+            // The id on the route may belong to a new member, and any status reveals a newer configuration.
+            Receiver::Unknown => cx.replicas.route() != Route::Fastest,
+        };
+        // A status also verifies the session's tokens. The poll need not wait for that, because it has no
+        // effect.
+        if needs_statuses || !cx.verifier.is_verified() {
             cx.replicas.request_all_statuses();
         }
 
-        let address = |replica: Contact| cx.replicas.address(replica);
-        let replica = match cx.replicas.route() {
-            Route::Only(_) => cx.replicas.pinned_replica(),
-            Route::Fastest if state.is_held => None,
-            Route::Fastest => {
-                let candidates = cx.replicas.directory().in_use();
-                cx.replicas.fastest(candidates.filter(|replica| address(*replica).is_some()))
-            }
-        };
-
-        state.sent = Some((replica, cx.now + timeout));
-        state.sent_at = cx.now;
-        Ok(replica.and_then(address).map(|address| (address, state.poll.clone())))
+        if let Receiver::Replica(replica) = receiver
+            && let Some(to) = cx.replicas.address(replica)
+        {
+            return Step::Send(Box::new(OutgoingPoll { to, poll: self.poll.clone() }));
+        }
+        Step::KeepWaiting
     }
 }
 
+impl Attempt {
+    /// Returns whether the attempt has timed out. Postpones its deadline instead if the transport shows that
+    /// the reply is only delayed.
+    fn check_timeout(&mut self, cx: &SessionParts<'_>) -> bool {
+        let Receiver::Replica(replica) = self.receiver else { return cx.now >= self.deadline };
+
+        if cx.replicas.link(replica).is_transferring() {
+            // A large reply may be in transit.
+            self.deadline = cx.now + poll_timeout(cx);
+        }
+        if cx.now < self.deadline {
+            return false;
+        }
+
+        // If the poll only waits for its turn at a busy replica, a retry would add to the overload.
+        let overdue_by = cx.now.saturating_sub(self.began_at + POLL_HELD_FOR);
+        if cx.replicas.is_queued_at(replica, overdue_by) && overdue_by < cx.setup.give_up_after {
+            self.deadline = cx.now + cx.setup.retry_after;
+            return false;
+        }
+        true
+    }
+}
+
+/// Selects the replica for the next attempt.
+fn select_receiver(replicas: &Replicas) -> Receiver {
+    let selected = match replicas.route() {
+        Route::Only(_) => replicas.pinned_replica(),
+        Route::Fastest if replicas.is_searching_nearest() => return Receiver::AwaitsNearest,
+        Route::Fastest => {
+            let all = replicas.directory().in_use();
+            replicas.fastest(all.filter(|replica| replicas.address(*replica).is_some()))
+        }
+    };
+
+    match selected {
+        Some(replica) => Receiver::Replica(replica),
+        None => Receiver::Unknown,
+    }
+}
+
+/// Returns how long an attempt waits for a reply, including the time for which a replica may hold the poll.
 fn poll_timeout(cx: &SessionParts<'_>) -> Duration {
     POLL_HELD_FOR + cx.setup.retry_after.max(REPLY_TIMEOUT_MIN) + cx.replicas.longest_round_trip()
 }

@@ -6,7 +6,7 @@
 //! session at first ignores such replies and asks the other members. It switches only if none of them reaches
 //! a quorum.
 
-use super::{Contact, Issuer, SessionParts};
+use super::{SessionParts, directory::Contact, replicas::Replicas, token_verifier::Issuer};
 use crate::wire::{Conflict, Status};
 use chinwag_proto::membership::Timeline;
 use std::{collections::BTreeSet, time::Duration};
@@ -28,6 +28,7 @@ pub(super) struct TimelineGuard {
     /// A timeline that the members have refused to follow. The session does not switch to it just because
     /// they are silent, since a short outage would then move the session there permanently.
     refused: Option<Timeline>,
+    /// The search that a reply from another timeline has started, until the members have answered it.
     search: Option<QuorumSearch>,
     /// The earliest time at which the members may be asked for their status again.
     ask_at: Duration,
@@ -36,14 +37,25 @@ pub(super) struct TimelineGuard {
 /// The search for a quorum in the timeline `own`, since the first reply from another one.
 #[derive(Debug)]
 struct QuorumSearch {
+    /// `None` if the session has no timeline yet.
     own: Option<Timeline>,
     since: Duration,
+    /// How many times the members were asked for their status.
     status_rounds: u32,
     /// The addresses that have answered from other timelines.
     foreign: BTreeSet<Contact>,
 }
 
+/// The state of a [`QuorumSearch`] after a reply from another timeline.
+enum SearchOutcome {
+    /// The session stays in its timeline for now, and ignores the reply.
+    Pending,
+    /// The session gives up its timeline, and handles the reply.
+    NoQuorum,
+}
+
 impl TimelineGuard {
+    /// Sets the timeline that counts as the session's own until its first reply.
     pub fn expect(&mut self, timeline: Timeline) {
         self.expected = Some(timeline);
     }
@@ -68,23 +80,21 @@ impl TimelineGuard {
         }
 
         let own = match cx.verifier.issuer() {
+            // The reply comes from another cluster altogether, which is for the token verifier to judge.
             Some(known) if known.secret != issuer.secret => return true,
             Some(known) => Some(known.timeline),
+            // No replica has answered yet, but the caller or a token may have named a timeline.
             None => self.expected.or_else(|| cx.verifier.claimed_timeline(issuer.secret)),
         };
-        self.search.take_if(|search| search.own != own);
+
+        // A search says nothing about a timeline that the session has entered since it began.
+        if self.search.as_ref().is_some_and(|search| search.own != own) {
+            self.search = None;
+        }
 
         if own == Some(issuer.timeline) {
-            if status.is_some_and(refuses_timeline) {
-                self.merge_refused(self.last_foreign);
-            }
-
-            // If the foreign replies came only from addresses of non-members, any member's status ends the
-            // search, even without a quorum.
-            let is_member = |contact: &Contact| cx.replicas.directory().is_member(*contact);
-            self.search.take_if(|search| status.is_some() && !search.foreign.iter().any(is_member));
-            if status.is_some_and(|status| cx.replicas.has_quorum(status)) {
-                self.search = None;
+            if let Some(status) = status {
+                self.on_own_status(cx.replicas, status);
             }
             return true;
         }
@@ -95,47 +105,88 @@ impl TimelineGuard {
         // which no peer has joined yet.
         let is_alone = status.is_some_and(|status| status.links.is_empty());
         let is_just_restored = is_alone && issuer.timeline != Timeline::FIRST;
-        own.is_none() && !is_just_restored || self.search_fails(cx, sender, own)
+        if own.is_none() && !is_just_restored {
+            return true;
+        }
+
+        match self.continue_search(cx, sender, own) {
+            SearchOutcome::Pending => false,
+            SearchOutcome::NoQuorum => true,
+        }
     }
 
-    /// Continues the search for a quorum after a reply from another timeline. Returns true if the search has
-    /// failed, so that the session should switch.
-    fn search_fails(
+    /// Handles the status of a member in the session's own timeline, which can end the search for a quorum.
+    fn on_own_status(&mut self, replicas: &Replicas, status: &Status) {
+        // The status does not name the timeline that the member refuses, so we take the last one that we met.
+        if refuses_timeline(status) {
+            self.merge_refused(self.last_foreign);
+        }
+
+        let Some(search) = &self.search else { return };
+
+        // A restore at the address of a removed member has replaced no current member. Any member's status
+        // then ends the search, even without a quorum.
+        let directory = replicas.directory();
+        let is_member_replaced = search.foreign.iter().any(|contact| directory.is_member(*contact));
+        if !is_member_replaced || replicas.has_quorum(status) {
+            self.search = None;
+        }
+    }
+
+    /// Begins or continues the search for a quorum in the timeline `own`, after `sender` has answered from
+    /// another one.
+    fn continue_search(
         &mut self,
         cx: &mut SessionParts<'_>,
         sender: Contact,
         own: Option<Timeline>,
-    ) -> bool {
+    ) -> SearchOutcome {
         let new = QuorumSearch { own, since: cx.now, status_rounds: 0, foreign: BTreeSet::new() };
         let search = self.search.get_or_insert(new);
+        assert_eq!(search.own, own, "a search has outlived a change of the session's timeline");
         search.foreign.insert(sender);
 
+        // If most members' addresses answer from other timelines, the rest cannot form a quorum.
         let (foreign, others): (Vec<_>, Vec<_>) =
             cx.replicas.directory().members().partition(|member| search.foreign.contains(member));
         if foreign.len() > others.len() {
-            return true;
+            return SearchOutcome::NoQuorum;
         }
-        if cx.now < self.ask_at || self.refused == self.last_foreign {
-            return false;
+
+        // The members still have time to answer the last status requests.
+        if cx.now < self.ask_at {
+            return SearchOutcome::Pending;
+        }
+
+        // The members have refused this timeline before, so their silence may be just an outage.
+        if self.refused == self.last_foreign {
+            return SearchOutcome::Pending;
         }
 
         let network_delay = cx.replicas.longest_round_trip() * 2;
-        let has_waited = match own {
-            Some(_) => {
-                search.status_rounds >= STATUS_ROUNDS_MIN
-                    && cx.now >= search.since + QUORUM_TIMEOUT + network_delay
-            }
-            None => search.status_rounds > 0,
-        };
-
-        if !has_waited {
-            search.status_rounds += 1;
-            self.ask_at = cx.now + cx.setup.retry_after + network_delay;
-            for member in others {
-                cx.replicas.request_status(member);
-            }
+        if search.has_timed_out(cx.now, network_delay) {
+            return SearchOutcome::NoQuorum;
         }
-        has_waited
+
+        search.status_rounds += 1;
+        self.ask_at = cx.now + cx.setup.retry_after + network_delay;
+        for member in others {
+            cx.replicas.request_status(member);
+        }
+        SearchOutcome::Pending
+    }
+}
+
+impl QuorumSearch {
+    /// Returns whether the members have had enough requests and enough time to show a quorum.
+    fn has_timed_out(&self, now: Duration, network_delay: Duration) -> bool {
+        // A new session has no timeline to lose, so it asks only once.
+        if self.own.is_none() {
+            return self.status_rounds > 0;
+        }
+
+        self.status_rounds >= STATUS_ROUNDS_MIN
+            && now >= self.since + QUORUM_TIMEOUT + network_delay
     }
 }
 

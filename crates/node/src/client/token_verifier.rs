@@ -60,6 +60,7 @@ pub(super) struct Issuer {
 }
 
 impl Issuer {
+    /// Returns `ts` as a signed claim of this cluster and timeline.
     fn claim(self, ts: &Timestamp) -> Claim {
         Claim::new(ts).in_timeline(self.timeline).signed(Some(self.secret))
     }
@@ -68,6 +69,7 @@ impl Issuer {
 /// Whether a session can continue with the sender of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
+    /// The sender's cluster has issued all tokens of the session, and has lost none of their updates.
     Accepted,
     /// The session must first ask which updates are lost.
     NeedsLosses,
@@ -77,8 +79,15 @@ pub(super) enum Verdict {
     Refuted(Refusal),
 }
 
+/// One of the timestamps that were merged into the session's timestamp.
+struct Part<'a> {
+    /// The timeline in which the updates of `ts` were seen.
+    timeline: Timeline,
+    ts: &'a Timestamp,
+}
+
 impl TokenVerifier {
-    /// Forgets all tokens, for a session that starts over.
+    /// Forgets all tokens, for a session that starts over. Keeps what the session knows about the cluster.
     pub fn restart(&mut self) {
         let Self { issuer, heard_at, losses, signer, .. } = std::mem::take(self);
         *self = Self { issuer, heard_at, losses, signer, ..Self::default() };
@@ -101,8 +110,15 @@ impl TokenVerifier {
             return Err(SessionError::NotIssued);
         }
 
-        if let Some(issuer) = self.issuer.filter(|issuer| issuer.secret.identity == identity) {
-            claims.iter().try_for_each(|claim| claim.verify(&self.signer, issuer.secret))?;
+        if let Some(issuer) = self.issuer
+            && issuer.secret.identity == identity
+        {
+            for claim in claims {
+                claim.verify(&self.signer, issuer.secret)?;
+            }
+
+            // A genuine token can still refer to lost updates. It needs no reply from a replica only if it
+            // is from the session's timeline, and the merge can hide no loss.
             if let [claim] = claims
                 && self.is_verified()
                 && claim.timeline() == issuer.timeline
@@ -117,7 +133,10 @@ impl TokenVerifier {
             return Err(SessionError::TooMany);
         }
 
-        self.has_asked &= !self.is_verified();
+        if self.is_verified() {
+            // These are the first claims to wait, so all status requests so far are older than they are.
+            self.has_asked = false;
+        }
         self.keep_own_claim(seen);
         self.unverified.extend(new.into_iter().cloned());
         Ok(())
@@ -132,6 +151,8 @@ impl TokenVerifier {
             self.accept(issuer);
             return true;
         }
+
+        // The updates may be foreign or lost, so they need the same checks as a token.
         self.admit(&[issuer.claim(other_ts)], seen).is_ok()
     }
 
@@ -158,42 +179,45 @@ impl TokenVerifier {
     ) -> Verdict {
         let is_known = self.issuer == Some(issuer);
         if !is_known && self.is_recently_heard(now) {
-            return Verdict::Outdated;
-        }
-        if let Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession) =
-            self.evaluate(issuer, seen)
-        {
+            // A member has just named another cluster or timeline.
             return Verdict::Outdated;
         }
 
-        // Only the replies of members count for `heard_at`.
+        // `on_reply` would hold these verdicts against the session, although the read replica may be the one
+        // with the wrong data.
+        let verdict = self.evaluate(issuer, seen);
+        if matches!(verdict, Verdict::Outdated | Verdict::Refuted(Refusal::UnknownSession)) {
+            return Verdict::Outdated;
+        }
+
+        // Only the replies of members count for `heard_at`, so undo the change that `on_reply` makes to it.
         let heard_at = if is_known { self.heard_at } else { None };
         let verdict = self.on_reply(now, issuer, seen);
         self.heard_at = heard_at;
         verdict
     }
 
-    fn is_recently_heard(&self, now: Duration) -> bool {
-        self.heard_at.is_some_and(|at| now < at + EARLIER_TIMELINES_IGNORED_FOR)
-    }
-
     /// Decides whether the session can use a reply from a member, and verifies the waiting claims.
     pub fn on_reply(&mut self, now: Duration, issuer: Issuer, seen: &Timestamp) -> Verdict {
-        if self.issuer.is_some_and(|known| known.secret != issuer.secret) {
-            self.losses = Losses::default();
-        }
-
-        let is_later =
-            |known: Issuer| known.secret == issuer.secret && known.timeline > issuer.timeline;
-        if self.issuer.is_some_and(is_later) && self.is_recently_heard(now) {
-            return Verdict::Outdated;
+        if let Some(known) = self.issuer {
+            if known.secret != issuer.secret {
+                // The losses of one cluster say nothing about another.
+                self.losses = Losses::default();
+            } else if issuer.timeline < known.timeline && self.is_recently_heard(now) {
+                // The reply is delayed, or comes from a replica that was left running during a restore.
+                return Verdict::Outdated;
+            }
         }
 
         let mut verdict = self.evaluate(issuer, seen);
-        if verdict != Verdict::Outdated {
+        if verdict == Verdict::Outdated {
+            let since = *self.outdated_since.get_or_insert(now);
+            if now >= since + TIMELINE_SEARCH_TIMEOUT {
+                // No member answers from the session's timeline, so we conclude that the restore was undone.
+                verdict = Verdict::Refuted(Refusal::Restored);
+            }
+        } else {
             self.outdated_since = None;
-        } else if now >= *self.outdated_since.get_or_insert(now) + TIMELINE_SEARCH_TIMEOUT {
-            verdict = Verdict::Refuted(Refusal::Restored);
         }
 
         match verdict {
@@ -205,11 +229,14 @@ impl TokenVerifier {
                 self.keep_own_claim(seen);
                 self.refutation = Some(Refusal::Restored);
             }
-            Verdict::Refuted(reason) => {
-                self.refutation = (self.has_asked || self.is_verified()).then_some(reason);
-            }
+            // We have asked nobody since we got the token, so this may be an old reply from a cluster that no
+            // longer exists.
+            Verdict::Refuted(_) if !self.is_verified() && !self.has_asked => self.refutation = None,
+            Verdict::Refuted(reason) => self.refutation = Some(reason),
         }
 
+        // Claims name their own cluster and timeline, so `issuer` can follow the replies while they wait. A
+        // verified session keeps its issuer, because nothing else says where its dependencies come from.
         if !self.is_verified() {
             self.issuer = Some(issuer);
         }
@@ -219,92 +246,9 @@ impl TokenVerifier {
         verdict
     }
 
-    fn accept(&mut self, issuer: Issuer) {
-        self.issuer = Some(issuer);
-        self.unverified.clear();
-        self.refutation = None;
-    }
-
-    /// Saves the timestamp of a verified session as a separate claim, so that it can still be checked for
-    /// losses after a merge.
-    fn keep_own_claim(&mut self, seen: &Timestamp) {
-        if let Some(issuer) = self.issuer
-            && self.is_verified()
-            && seen.weight() > 0
-        {
-            self.unverified.push(issuer.claim(seen));
-        }
-    }
-
+    /// Stores a replica's list of the cluster's restores and gaps, which [`Verdict::NeedsLosses`] asks for.
     pub fn on_losses(&mut self, losses: &Losses) {
         self.losses.clone_from(losses);
-    }
-
-    /// Decides whether the session could continue with `issuer`, without changing any state.
-    fn evaluate(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
-        let is_same_cluster =
-            self.identity(seen).is_none_or(|identity| identity == issuer.secret.identity)
-                && self
-                    .unverified
-                    .iter()
-                    .all(|claim| claim.verify(&self.signer, issuer.secret).is_ok());
-        if !is_same_cluster {
-            return Verdict::Refuted(Refusal::UnknownSession);
-        }
-        if self.parts(seen).any(|(timeline, _)| timeline > issuer.timeline) {
-            return Verdict::Outdated;
-        }
-
-        let mut verdicts =
-            self.parts(seen).map(|(timeline, ts)| self.check_losses(issuer, timeline, ts, seen));
-        verdicts.find(|verdict| *verdict != Verdict::Accepted).unwrap_or(Verdict::Accepted)
-    }
-
-    /// Checks `ts` for lost updates, before it is merged with `other`. `timeline` is the timeline of `ts`,
-    /// and is not later than the issuer's.
-    fn check_losses(
-        &self,
-        issuer: Issuer,
-        timeline: Timeline,
-        ts: &Timestamp,
-        other: &Timestamp,
-    ) -> Verdict {
-        let Losses { timelines, gaps, known } = &self.losses;
-
-        // A gap skips `GAP_NUMBERS` numbers, and no isolated member accepts even half as many updates. So the
-        // merge can hide a lost update only where it raises a count by at least that half.
-        let is_far_below = |low: u64, high: u64| high.saturating_sub(low) >= GAP_NUMBERS / 2;
-        let entries = ts.counts().zip(other.counts()).enumerate();
-        let mut large_jumps =
-            entries.filter(|(_, (own, other))| *own > 0 && is_far_below(*own, *other)).peekable();
-        if timeline == issuer.timeline && large_jumps.peek().is_none() {
-            return Verdict::Accepted;
-        }
-
-        let may_have_unknown_gap = large_jumps
-            .any(|(entry, (_, other))| is_far_below(known.get(entry).copied().unwrap_or(0), other));
-        if timelines.current != issuer.timeline || may_have_unknown_gap {
-            return Verdict::NeedsLosses;
-        }
-
-        if !timelines.keeps(timeline, ts) || gaps.iter().any(|gap| gap.has_lost(ts)) {
-            return Verdict::Refuted(Refusal::Restored);
-        }
-        Verdict::Accepted
-    }
-
-    /// Returns whether merging two timestamps of the issuer's timeline is known to hide no loss.
-    fn may_merge(&self, issuer: Issuer, one: &Timestamp, other: &Timestamp) -> bool {
-        self.check_losses(issuer, issuer.timeline, one, other) == Verdict::Accepted
-            && self.check_losses(issuer, issuer.timeline, other, one) == Verdict::Accepted
-    }
-
-    /// Returns the non-zero timestamps that were merged into `seen`, each with its timeline.
-    fn parts<'a>(&'a self, seen: &'a Timestamp) -> impl Iterator<Item = (Timeline, &'a Timestamp)> {
-        // While there are claims, one of them covers the session's own updates: see `keep_own_claim`.
-        let own = self.issuer.filter(|_| self.is_verified()).map(|own| (own.timeline, seen));
-        let claims = self.unverified.iter().map(|claim| (claim.timeline(), claim.ts()));
-        claims.chain(own).filter(|(_, ts)| ts.weight() > 0)
     }
 
     /// Notes that the session has asked a replica for its status.
@@ -312,18 +256,9 @@ impl TokenVerifier {
         self.has_asked = true;
     }
 
-    /// Returns the identity of the session's cluster. A session that has seen nothing fits every cluster.
-    fn identity(&self, seen: &Timestamp) -> Option<[u8; 8]> {
-        if let Some(claim) = self.unverified.first() {
-            return Some(claim.identity());
-        }
-        let issuer = self.issuer?;
-        (seen.weight() > 0).then_some(issuer.secret.identity)
-    }
-
     /// Returns the codec for requests, whose headers name the cluster and the timeline of their dependencies.
     pub fn request_codec(&self, codec: Codec, seen: &Timestamp) -> Codec {
-        let timeline = self.parts(seen).map(|(timeline, _)| timeline).max().unwrap_or_default();
+        let timeline = self.parts(seen).map(|part| part.timeline).max().unwrap_or_default();
         Codec { identity: self.identity(seen), timeline, ..codec }
     }
 
@@ -341,7 +276,10 @@ impl TokenVerifier {
     /// secret may be that of a cluster which has been replaced.
     pub fn confirmed_secret(&self, seen: &Timestamp) -> Option<ClusterSecret> {
         let issuer = self.issuer?;
-        (self.is_verified() && seen.weight() > 0).then_some(issuer.secret)
+        if !self.is_verified() || seen.weight() == 0 {
+            return None;
+        }
+        Some(issuer.secret)
     }
 
     /// Returns the latest timeline of the waiting tokens that are signed with this secret. The session must
@@ -352,6 +290,7 @@ impl TokenVerifier {
         genuine.map(Claim::timeline).max()
     }
 
+    /// Returns the cluster and the timeline that the session uses, or `None` if it has not learnt them yet.
     pub fn issuer(&self) -> Option<Issuer> {
         self.issuer
     }
@@ -361,6 +300,7 @@ impl TokenVerifier {
         self.heard_at
     }
 
+    /// Returns whether no claim is waiting for verification.
     pub fn is_verified(&self) -> bool {
         self.unverified.is_empty()
     }
@@ -388,10 +328,147 @@ impl TokenVerifier {
 
         let mut claims = self.unverified.clone();
         if !Claim::merged(&claims, seen.len()).covers(seen) {
+            // A token must cover all that its session has seen. This claim is unsigned, because a signature
+            // would vouch for the unverified claims that are merged into `seen`.
             claims.push(Claim::new(seen));
         }
         SessionToken::from_claims(cluster, &claims)
     }
+
+    /// Returns whether a member has named the session's issuer within [`EARLIER_TIMELINES_IGNORED_FOR`].
+    fn is_recently_heard(&self, now: Duration) -> bool {
+        self.heard_at.is_some_and(|at| now < at + EARLIER_TIMELINES_IGNORED_FOR)
+    }
+
+    /// Continues the session with `issuer`, against which all its dependencies have been verified.
+    fn accept(&mut self, issuer: Issuer) {
+        self.issuer = Some(issuer);
+        self.unverified.clear();
+        self.refutation = None;
+    }
+
+    /// Saves the timestamp of a verified session as a separate claim, so that it can still be checked for
+    /// losses after a merge.
+    fn keep_own_claim(&mut self, seen: &Timestamp) {
+        if let Some(issuer) = self.issuer
+            && self.is_verified()
+            && seen.weight() > 0
+        {
+            self.unverified.push(issuer.claim(seen));
+        }
+    }
+
+    /// Decides whether the session could continue with `issuer`, without changing any state.
+    fn evaluate(&self, issuer: Issuer, seen: &Timestamp) -> Verdict {
+        if self.identity(seen).is_some_and(|identity| identity != issuer.secret.identity) {
+            return Verdict::Refuted(Refusal::UnknownSession);
+        }
+        for claim in &self.unverified {
+            if claim.verify(&self.signer, issuer.secret).is_err() {
+                return Verdict::Refuted(Refusal::UnknownSession);
+            }
+        }
+
+        // A replica knows nothing about the timelines after its own.
+        if self.parts(seen).any(|part| part.timeline > issuer.timeline) {
+            return Verdict::Outdated;
+        }
+
+        for part in self.parts(seen) {
+            let verdict = self.check_losses(issuer, part.timeline, part.ts, seen);
+            if verdict != Verdict::Accepted {
+                return verdict;
+            }
+        }
+        Verdict::Accepted
+    }
+
+    /// Returns whether merging two timestamps of the issuer's timeline is known to hide no loss.
+    fn may_merge(&self, issuer: Issuer, one: &Timestamp, other: &Timestamp) -> bool {
+        self.check_losses(issuer, issuer.timeline, one, other) == Verdict::Accepted
+            && self.check_losses(issuer, issuer.timeline, other, one) == Verdict::Accepted
+    }
+
+    /// Checks `ts` for lost updates, before it is merged with `other`. `timeline` is the timeline of `ts`,
+    /// and is not later than the issuer's.
+    fn check_losses(
+        &self,
+        issuer: Issuer,
+        timeline: Timeline,
+        ts: &Timestamp,
+        other: &Timestamp,
+    ) -> Verdict {
+        assert!(
+            timeline <= issuer.timeline,
+            "an issuer cannot know the losses of a later timeline"
+        );
+        let Losses { timelines, gaps, known } = &self.losses;
+
+        // The merge can hide a lost update only where it raises a count across a gap.
+        let mut may_cross_gap = false;
+        let mut may_cross_unknown_gap = false;
+        for (entry, (count, other_count)) in ts.counts().zip(other.counts()).enumerate() {
+            if count == 0 || !may_have_gap_between(count, other_count) {
+                continue;
+            }
+            may_cross_gap = true;
+
+            // Our list of gaps is complete only up to this count.
+            let known_count = known.get(entry).copied().unwrap_or(0);
+            if may_have_gap_between(known_count, other_count) {
+                may_cross_unknown_gap = true;
+            }
+        }
+
+        // Without a restore or a gap in between, the session need not fetch the list of losses at all.
+        if timeline == issuer.timeline && !may_cross_gap {
+            return Verdict::Accepted;
+        }
+
+        if timelines.current != issuer.timeline || may_cross_unknown_gap {
+            return Verdict::NeedsLosses;
+        }
+        if !timelines.keeps(timeline, ts) || gaps.iter().any(|gap| gap.has_lost(ts)) {
+            return Verdict::Refuted(Refusal::Restored);
+        }
+        Verdict::Accepted
+    }
+
+    /// Returns the non-zero timestamps that were merged into `seen`.
+    fn parts<'a>(&'a self, seen: &'a Timestamp) -> impl Iterator<Item = Part<'a>> {
+        let own = match self.issuer {
+            Some(issuer) if self.is_verified() => {
+                Some(Part { timeline: issuer.timeline, ts: seen })
+            }
+            // While there are claims, one of them covers the session's own updates: see `keep_own_claim`.
+            Some(_) | None => None,
+        };
+
+        let claims =
+            self.unverified.iter().map(|claim| Part { timeline: claim.timeline(), ts: claim.ts() });
+        claims.chain(own).filter(|part| part.ts.weight() > 0)
+    }
+
+    /// Returns the identity of the session's cluster. A session that has seen nothing fits every cluster.
+    fn identity(&self, seen: &Timestamp) -> Option<[u8; 8]> {
+        if let Some(claim) = self.unverified.first() {
+            return Some(claim.identity());
+        }
+
+        let issuer = self.issuer?;
+        if seen.weight() == 0 {
+            return None;
+        }
+        Some(issuer.secret.identity)
+    }
+}
+
+/// Returns whether `high` is so far above `low` that a gap may lie between these two counts of one member.
+///
+/// A gap skips [`GAP_NUMBERS`] numbers, and no isolated member accepts even half as many updates. So a lost
+/// update is always at least that half below the numbers after the gap.
+fn may_have_gap_between(low: u64, high: u64) -> bool {
+    high.saturating_sub(low) >= GAP_NUMBERS / 2
 }
 
 #[cfg(test)]

@@ -232,10 +232,7 @@ pub(super) fn open_sender(
 
     let mut connection = Connection::new(setup, transport, clock);
     connection.continue_lookups(lookups, found);
-    connection.set_route(session.route());
-    if let Some(replica) = session.preferred() {
-        connection.prefer(replica);
-    }
+    connection.session.adopt_route(session);
     Ok(connection)
 }
 

@@ -380,7 +380,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
     /// Waits at most `wait` for a message, and handles it. Returns whether one has arrived.
     fn receive(&mut self, wait: Duration) -> bool {
         let Ok(Some((from, bytes))) = self.transport.receive(wait) else { return false };
-        self.session.handle_message_from(self.clock.now(), from, &bytes);
+        self.session.handle_message(self.clock.now(), Some(from), &bytes);
 
         if let (Some(file), Some(known)) =
             (&mut self.members_file, self.session.known_configuration())

@@ -55,7 +55,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             let chunk = match self.session.decode(at, &bytes) {
                 Some((from, Packet::BackupChunk(chunk))) if from == replica => chunk,
                 _ => {
-                    self.session.handle_message_from(now, at, &bytes);
+                    self.session.handle_message(now, Some(at), &bytes);
                     continue;
                 }
             };
@@ -127,7 +127,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
                         reports.insert(from, report);
                     }
                 }
-                _ => self.session.handle_message_from(self.clock.now(), at, &bytes),
+                _ => self.session.handle_message(self.clock.now(), Some(at), &bytes),
             }
         }
         reports

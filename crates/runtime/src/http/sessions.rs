@@ -26,8 +26,8 @@ use crate::{
 use axum::{extract::State, http::StatusCode};
 use chinwag_node::{
     client::{
-        ClientError, KnownConfiguration, Operation, Output, Scope,
-        pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp},
+        ClientError, Operation, Output, Scope,
+        pool::{ANSWER_TIMEOUT, Pool, Preparation, Reusable, SharedCatchUp, SharedKnowledge},
     },
     config::Config,
     protocol::{ErasedAnswer, ServiceVTable},
@@ -36,7 +36,6 @@ use chinwag_node::{
 use chinwag_proto::{
     Refusal,
     causal::{ReplicaId, Timestamp},
-    membership::Timeline,
     service::Order,
 };
 use std::{
@@ -90,18 +89,13 @@ pub struct Sessions {
     conversions: Quota,
     metrics: ApiMetrics,
     pool: Mutex<Pool<PooledConnection>>,
-    /// At a gateway, the newest cluster configuration that any session has learnt.
-    configuration: Mutex<Option<KnownConfiguration>>,
+    knowledge: Mutex<SharedKnowledge>,
     /// The member in this process, if there is one. The sessions then talk to no other replica.
     member: Option<ReplicaId>,
     /// Whether the replica in this process has ended. A mounted router can outlive it.
     is_closed: AtomicBool,
     /// The updates that only a read replica holds, as last reported by a session.
     stranded: Mutex<Option<Timestamp>>,
-    /// The most recently used timeline. New sessions begin in it.
-    last_timeline: Mutex<Option<Timeline>>,
-    /// The latest timeline that the members have refused, as far as any session has learnt.
-    refused_timeline: Mutex<Option<Timeline>>,
     /// Limits the requests in progress.
     turns: Quota,
     /// Limits the requests that need a quorum. This quota and the next two count against `turns` as well, and
@@ -176,12 +170,10 @@ impl Sessions {
         let threads = thread::available_parallelism().map_or(1, usize::from);
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
-            configuration: Mutex::default(),
+            knowledge: Mutex::default(),
             member,
             is_closed: AtomicBool::new(false),
             stranded: Mutex::default(),
-            last_timeline: Mutex::default(),
-            refused_timeline: Mutex::default(),
             quorum_turns: Quota::new(SESSIONS_MAX / 2),
             unserved_turns: Quota::new(SESSIONS_MAX / 4),
             probe_turns: Quota::new(SESSIONS_MAX / 16),
@@ -406,10 +398,8 @@ impl Sessions {
         }
 
         self.exchange_configuration(&client);
-        let last_timeline = *lock(&self.last_timeline);
-        if let Some(timeline) = last_timeline {
-            client.with_session(|session| session.expect_timeline(timeline));
-        }
+        let knowledge = lock(&self.knowledge);
+        client.with_session(|session| knowledge.suggest_timeline(session));
         Ok(client)
     }
 
@@ -424,25 +414,13 @@ impl Sessions {
     /// replica runs in this process, each session learns the configuration from that replica instead.
     pub fn exchange_configuration(&self, client: &AsyncConnection) {
         if self.member.is_none() {
-            if let Some(timeline) = client.with_session(|session| session.timeline()) {
-                *lock(&self.last_timeline) = Some(timeline);
-            }
-            let mut refused = lock(&self.refused_timeline);
-            *refused = client.with_session(|session| session.merge_refused_timeline(*refused));
+            let mut knowledge = lock(&self.knowledge);
+            client.with_session(|session| knowledge.exchange_timelines(session));
         }
-
-        if self.in_process.is_some() {
-            return;
+        if self.in_process.is_none() {
+            let mut knowledge = lock(&self.knowledge);
+            client.with_session(|session| knowledge.exchange_configuration(session));
         }
-        let mut shared = lock(&self.configuration);
-        client.with_session(|session| {
-            if let Some(known) = session.known_configuration() {
-                known.share(&mut shared);
-            }
-            if let Some(newest) = &*shared {
-                session.adopt_configuration(newest);
-            }
-        });
     }
 
     async fn connect_for_pool(&self) -> Result<PooledConnection, ConnectError> {

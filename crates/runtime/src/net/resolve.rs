@@ -4,6 +4,7 @@
 //! no other name.
 
 use super::addresses::{choose, describe, lookup_all};
+use chinwag_node::client::HostName;
 use chinwag_node::{replica::Host, wire::NameProbe};
 use chinwag_proto::{causal::ReplicaId, membership::Configuration};
 use std::{
@@ -216,11 +217,11 @@ pub(crate) struct LookupResult {
 #[derive(Debug)]
 pub(crate) struct Lookups {
     /// The configured names that are not literal addresses, each with its number.
-    configured: Vec<(u16, String)>,
+    configured: Vec<HostName>,
     /// The names of additional members that the client has learnt from the cluster.
-    learnt: Vec<(u16, String)>,
+    learnt: Vec<HostName>,
     /// The numbered names whose lookup has no final result yet.
-    running: Vec<(u16, String)>,
+    running: Vec<HostName>,
     /// The last result for each number.
     latest: BTreeMap<u16, LookupResult>,
     channel: (Sender<LookupResult>, Receiver<LookupResult>),
@@ -235,10 +236,11 @@ impl Lookups {
     /// Starts to resolve `names`, and returns the results for literal addresses immediately. `only_loopback`
     /// restricts [`Lookups::allows`].
     pub fn new(names: &[String], only_loopback: bool) -> (Self, Vec<LookupResult>) {
-        let numbered = (0..).zip(names.iter().cloned());
+        let numbered =
+            (0..).zip(names.iter().cloned()).map(|(number, name)| HostName { number, name });
         let (literal, configured): (Vec<_>, Vec<_>) =
-            numbered.partition(|(_, name)| name.parse::<SocketAddr>().is_ok());
-        let found = literal.into_iter().map(|(number, name)| {
+            numbered.partition(|host| host.name.parse::<SocketAddr>().is_ok());
+        let found = literal.into_iter().map(|HostName { number, name }| {
             let address = name.parse().ok();
             LookupResult { number, name, address, all: Vec::from_iter(address), is_final: true }
         });
@@ -263,7 +265,7 @@ impl Lookups {
     }
 
     /// Replaces the names of further members, and begins to look up the new ones.
-    pub fn set_learnt(&mut self, names: Vec<(u16, String)>) {
+    pub fn set_learnt(&mut self, names: Vec<HostName>) {
         let earlier = std::mem::replace(&mut self.learnt, names.clone());
         for name in names.into_iter().filter(|name| !earlier.contains(name)) {
             self.look_up(name);
@@ -282,14 +284,14 @@ impl Lookups {
         }
     }
 
-    fn look_up(&mut self, numbered: (u16, String)) {
+    fn look_up(&mut self, numbered: HostName) {
         if self.running.contains(&numbered) {
             return;
         }
 
         let sender = self.channel.0.clone();
         let is_ipv6 = self.is_ipv6;
-        let (number, name) = numbered.clone();
+        let HostName { number, name } = numbered.clone();
         let chosen = self.latest.get(&number).and_then(|found| found.address);
 
         let started = thread::Builder::new().name("lookup".into()).spawn(move || {
@@ -325,7 +327,7 @@ impl Lookups {
         let all: Vec<_> = self.channel.1.try_iter().collect();
         self.latest.extend(all.iter().map(|found| (found.number, found.clone())));
         for found in all.iter().filter(|found| found.is_final) {
-            self.running.retain(|(number, name)| (*number, name) != (found.number, &found.name));
+            self.running.retain(|host| host.number != found.number || host.name != found.name);
         }
         all
     }
@@ -351,7 +353,7 @@ impl Lookups {
         let has_one = found.iter().any(|found| found.address.is_some());
         let has_enough = has_one && waited >= FURTHER_NAMES_TIMEOUT;
         let has_result = |number| found.iter().any(|found| found.number == number);
-        let has_all = self.running.iter().all(|(number, _)| has_result(*number));
+        let has_all = self.running.iter().all(|host| has_result(host.number));
         !has_enough && !has_all
     }
 

@@ -242,7 +242,7 @@ impl Connection {
         self.now = Duration::from_micros(cluster.now);
         while let Some((from, bytes)) = cluster.receive(self.address) {
             self.attempts.note(&self.codec, &bytes);
-            self.session.handle_message_from(self.now, from, &bytes);
+            self.session.handle_message(self.now, Some(from.into()), &bytes);
         }
     }
 

@@ -40,7 +40,9 @@ pub fn run<S: Service>(
 
         session.measure_links(|to| socket.link(to));
         match socket.receive(Duration::from_millis(10)).unwrap() {
-            Some((from, bytes)) => session.handle_message_from(cluster.now(), from.socket, &bytes),
+            Some((from, bytes)) => {
+                session.handle_message(cluster.now(), Some(from.socket.into()), &bytes)
+            }
             None => session.handle_timeout(cluster.now()),
         }
     }

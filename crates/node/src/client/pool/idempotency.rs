@@ -25,12 +25,13 @@ pub fn parse_idempotency_key(
         return Err(format!("use one text with 1 to {KEY_LENGTH_MAX} characters of ASCII"));
     }
 
-    let (client, number) = match text.rsplit_once(";n=") {
-        None => (text, 0),
-        Some((client, number)) => match number.parse() {
-            Ok(number) if number <= RequestId::KEY_NUMBER_MAX => (client, number),
-            _ => return Err(format!("`n` is a number up to {}", RequestId::KEY_NUMBER_MAX)),
-        },
+    // A key without a sequence number has the number 0.
+    let (client, number) = text.rsplit_once(";n=").unwrap_or((text, "0"));
+    let number = match number.parse() {
+        Ok(number) if number <= RequestId::KEY_NUMBER_MAX => number,
+        Ok(_) | Err(_) => {
+            return Err(format!("`n` is a number up to {}", RequestId::KEY_NUMBER_MAX));
+        }
     };
 
     // A header cannot contain a line break, so nobody can craft a key that collides with another owner's.
@@ -59,9 +60,41 @@ fn digest(op: &ErasedOp, source: Option<&[u8]>) -> Result<[u8; 32], String> {
 /// because a `HashSet` is serialized in random order.
 fn json_digest(op: &impl Serialize, source: Option<&[u8]>) -> serde_json::Result<[u8; 32]> {
     let written = json::write(op)?;
-    let source = serde_json::from_slice::<Value>(source.unwrap_or(&written))?.to_string();
-    let unordered = unordered_digest(&serde_json::from_slice(&written)?);
-    Ok(Sha256::new().chain_update(unordered).chain_update(source).finalize().into())
+
+    // Parse the source and print it again, so that its layout does not count.
+    let source: Value = serde_json::from_slice(source.unwrap_or(&written))?;
+    let parsed: Value = serde_json::from_slice(&written)?;
+
+    let digest =
+        Sha256::new().chain_update(unordered_digest(&parsed)).chain_update(source.to_string());
+    Ok(digest.finalize().into())
+}
+
+/// Returns a digest that ignores the order of all fields and elements. It also ignores empty fields, because
+/// a compatible version of the service can add them between two retries.
+fn unordered_digest(value: &Value) -> [u8; 32] {
+    let mut parts: Vec<[u8; 32]> = Vec::new();
+    let bracket = match value {
+        Value::Array(items) => {
+            parts.extend(items.iter().map(unordered_digest));
+            "["
+        }
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                if is_default(field) {
+                    continue;
+                }
+                let digest = Sha256::new().chain_update(unordered_digest(field)).chain_update(name);
+                parts.push(digest.finalize().into());
+            }
+            "{"
+        }
+        plain => return Sha256::digest(plain.to_string()).into(),
+    };
+
+    // The bracket tells an array from an object with the same parts, such as `[]` from `{}`.
+    parts.sort_unstable();
+    Sha256::new().chain_update(bracket).chain_update(parts.as_flattened()).finalize().into()
 }
 
 /// Returns whether a field has the usual default of its type.
@@ -75,24 +108,6 @@ fn is_default(value: &Value) -> bool {
         Value::Array(items) => items.is_empty(),
         Value::Object(fields) => fields.is_empty(),
     }
-}
-
-/// Returns a digest that ignores the order of all fields and elements. It also ignores empty fields, because
-/// a compatible version of the service can add them between two retries.
-fn unordered_digest(value: &Value) -> [u8; 32] {
-    let field = |(name, value): (&String, &Value)| {
-        Sha256::new().chain_update(unordered_digest(value)).chain_update(name).finalize().into()
-    };
-    let (kind, mut parts): (_, Vec<[u8; 32]>) = match value {
-        Value::Array(items) => ("[", items.iter().map(unordered_digest).collect()),
-        Value::Object(fields) => {
-            ("{", fields.iter().filter(|(_, value)| !is_default(value)).map(field).collect())
-        }
-        plain => return Sha256::digest(plain.to_string()).into(),
-    };
-
-    parts.sort_unstable();
-    Sha256::new().chain_update(kind).chain_update(parts.as_flattened()).finalize().into()
 }
 
 #[cfg(test)]

@@ -5,15 +5,18 @@
 //! token, the session first *catches up*: it adopts the timestamp of the nearby members (its *site*).
 //!
 //! The HTTP API in `chinwag-runtime` makes requests wait for a free session, and enforces the limits for each
-//! client. `idempotency.rs` parses the header `Idempotency-Key`.
+//! client. `idempotency.rs` parses the header `Idempotency-Key`, and `knowledge.rs` passes what one session
+//! has learnt about the cluster on to the others.
 
 mod idempotency;
+mod knowledge;
 
-use crate::protocol::{ErasedOp, ErasedQuery, ErasedService};
 pub use idempotency::{KEY_LENGTH_MAX, parse_idempotency_key};
+pub use knowledge::SharedKnowledge;
 
-use crate::client::{
-    CausalContext, ClientError, IdempotencyKey, Operation, REQUEST_TIMEOUT, TokenReuse,
+use crate::{
+    client::{CausalContext, ClientError, IdempotencyKey, Operation, REQUEST_TIMEOUT, TokenReuse},
+    protocol::{ErasedOp, ErasedQuery, ErasedService},
 };
 use chinwag_proto::{
     Refusal,
@@ -21,6 +24,10 @@ use chinwag_proto::{
     service::{Order, Service},
 };
 use std::time::Duration;
+
+/// How long an HTTP request may wait for a session, and then again for the cluster's reply. An allowance for
+/// round trips is added.
+pub const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT;
 
 /// A connection that can be reset for another user.
 pub trait Reusable {
@@ -79,7 +86,15 @@ impl<C: Reusable> Pool<C> {
 /// Only sessions without tokens take part. A token that is forged, or comes from a site that is cut off,
 /// would make all other requests wait, and then give them its error.
 #[derive(Debug, Default)]
-pub struct SharedCatchUp(Option<(Duration, Result<CausalContext, ClientError>)>);
+pub struct SharedCatchUp {
+    latest: Option<FinishedCatchUp>,
+}
+
+#[derive(Debug)]
+struct FinishedCatchUp {
+    begun: Duration,
+    result: Result<CausalContext, ClientError>,
+}
 
 impl SharedCatchUp {
     /// The number of kinds: queries, and the updates of each order.
@@ -87,18 +102,27 @@ impl SharedCatchUp {
 
     /// Returns the index, below [`Self::KINDS`], for an update of this order. `None` stands for a query.
     pub fn index(order: Option<Order>) -> usize {
-        order.map_or(0, |order| 1 + order as usize)
+        match order {
+            None => 0,
+            Some(Order::Causal) => 1,
+            Some(Order::Forced) => 2,
+            Some(Order::Immediate) => 3,
+        }
     }
 
     /// Returns the stored result, if its catch-up began after the request `arrived`. An earlier catch-up
     /// could miss an update that was acknowledged before the request.
     pub fn result_for(&self, arrived: Duration) -> Option<Result<CausalContext, ClientError>> {
-        self.0.as_ref().filter(|(begun, _)| *begun > arrived).map(|(_, result)| result.clone())
+        let latest = self.latest.as_ref()?;
+        if latest.begun <= arrived {
+            return None;
+        }
+        Some(latest.result.clone())
     }
 
     /// Keeps the result of a catch-up that began at this time.
     pub fn record(&mut self, begun: Duration, result: Result<CausalContext, ClientError>) {
-        self.0 = Some((begun, result));
+        self.latest = Some(FinishedCatchUp { begun, result });
     }
 }
 
@@ -154,7 +178,8 @@ pub enum ApiRequest {
 /// The step that a session must complete before it sends a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Preparation {
-    /// [`Operation::CatchUp`] with the site, or the result of a [`SharedCatchUp`].
+    /// [`Operation::CatchUp`] with the site, or the result of a [`SharedCatchUp`]. The request is an update
+    /// of this order, or a query for `None`.
     SharedCatchUp(Option<Order>),
     /// [`Operation::CatchUp`] with the site, for a session with tokens. No other request may wait for it.
     OwnCatchUp(Order),
@@ -194,8 +219,11 @@ impl ApiRequest {
                 #[cfg(feature = "seeded-bugs")]
                 let is_retryable = is_retryable
                     || crate::seeded_bugs::RuntimeSwitch::KeyOmitsDependencies.is_active();
-                let reuse = reuse.unwrap_or_default();
-                is_retryable.then_some(Operation::Keyed { key, op, reuse })
+                if !is_retryable {
+                    return None;
+                }
+
+                Some(Operation::Keyed { key, op, reuse: reuse.unwrap_or_default() })
             }
         }
     }
@@ -210,10 +238,6 @@ pub fn reveals_data<T>(result: &Result<T, ClientError>) -> bool {
         Ok(_) | Err(ClientError::Declined(_) | ClientError::Refused(Refusal::Outdated))
     )
 }
-
-/// How long an HTTP request may wait for a session, and then again for the cluster's reply. An allowance for
-/// round trips is added.
-pub const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT;
 
 #[cfg(test)]
 mod tests {

@@ -32,6 +32,7 @@ const BACKOFF_FACTOR_MAX: u32 = 16;
 /// The retry state of one request in flight.
 #[derive(Debug)]
 pub(super) struct Attempts {
+    id: RequestId,
     /// The encoded request. Each retry sends the same bytes, apart from the flag for `check`.
     bytes: Vec<u8>,
     /// Whether the next copy is sent as a checked update (see `checked_updates.rs`).
@@ -44,10 +45,12 @@ pub(super) struct Attempts {
     sent: BTreeMap<Contact, Copies>,
     /// The addresses to which the request was sent.
     addresses: BTreeSet<SocketAddr>,
-    /// The replicas that were selected since the last timeout, and have not refused.
+    /// The replicas that were selected since the last timeout, and have not refused. While the request is
+    /// deferred, they have not got a copy yet.
     round: Vec<Contact>,
     /// The number of rounds so far, which determines the backoff.
     rounds: u32,
+    /// The number of refusals since the last [`Attempts::forget_refusals`].
     refusals: u32,
     last_refusal: Option<Refusal>,
     /// Why the caller cannot get the reply: it is too large, or does not fit the types of this program.
@@ -58,6 +61,7 @@ pub(super) struct Attempts {
     /// Whether the request or its reply is so large that the response time says nothing about the replica.
     is_large: bool,
     first_sent_at: Duration,
+    /// When the current round ends. `None` between two rounds.
     retry_at: Option<Duration>,
     /// The allowance for network latency that `retry_at` already includes.
     allowance: Duration,
@@ -65,7 +69,6 @@ pub(super) struct Attempts {
     dependency_check_at: Duration,
     /// After a refusal by an isolated replica: until when the update waits for a member with a quorum.
     quorum_awaited_until: Option<Duration>,
-    id: RequestId,
 }
 
 /// The copies of a request that one replica got.
@@ -79,6 +82,7 @@ struct Copies {
 }
 
 impl Attempts {
+    /// Creates the state of an encoded request of which no copy is sent yet. `period` is `None` for a query.
     pub fn new(
         id: RequestId,
         bytes: Vec<u8>,
@@ -87,6 +91,7 @@ impl Attempts {
         dependency_check_at: Duration,
     ) -> Self {
         Self {
+            id,
             bytes,
             check: CheckState::Off,
             period,
@@ -105,7 +110,6 @@ impl Attempts {
             allowance: Duration::ZERO,
             dependency_check_at,
             quorum_awaited_until: None,
-            id,
         }
     }
 
@@ -136,14 +140,17 @@ impl Attempts {
         bytes
     }
 
+    /// Returns the addresses to which the request was sent.
     pub fn addresses(&self) -> Vec<SocketAddr> {
         self.addresses.iter().copied().collect()
     }
 
+    /// Returns the replicas that got a copy, in any round.
     pub fn receivers(&self) -> impl Iterator<Item = Contact> {
         self.sent.keys().copied()
     }
 
+    /// Returns whether no replica has got a copy.
     pub fn is_unsent(&self) -> bool {
         self.sent.is_empty()
     }
@@ -151,26 +158,29 @@ impl Attempts {
     /// Ends the round early if the request is unsent, or none of its receivers can serve it any more. Returns
     /// true if the caller should retry now.
     pub fn end_useless_round(&mut self, is_useful: impl Fn(Contact) -> bool) -> bool {
-        let is_useless = matches!(self.last_refusal, None | Some(Refusal::ReadOnly))
-            && (self.is_unsent() || !self.round.iter().copied().any(is_useful));
-        if is_useless {
-            self.round.clear();
-            // Reset the backoff, because the next receiver has not been slow.
-            self.rounds = self.rounds.min(1);
+        if !matches!(self.last_refusal, None | Some(Refusal::ReadOnly)) {
+            return false;
         }
-        is_useless
+        let may_get_reply = !self.is_unsent() && self.round.iter().copied().any(is_useful);
+        if may_get_reply {
+            return false;
+        }
+
+        self.round.clear();
+        // Reset the backoff, because the next receiver has not been slow.
+        self.rounds = self.rounds.min(1);
+        true
     }
 
-    /// Remembers the replica that was selected for a request which cannot be sent yet.
-    pub fn hold_for(&mut self, replica: Contact) {
+    /// Defers the first copy until a status has arrived, and remembers the replica that was selected for it.
+    pub fn defer(&mut self, replica: Contact) {
+        assert!(self.is_unsent(), "only the first copy of a request is deferred");
         debug!(id = %self.id, "a request waits for a status before it is sent");
         self.round.push(replica);
     }
 
-    /// Returns the replicas that [`Attempts::hold_for`] has remembered, and restarts the retry timer.
-    pub fn release(&mut self, retry_at: Duration) -> Vec<Contact> {
-        self.retry_at = Some(retry_at);
-        self.allowance = Duration::ZERO;
+    /// Takes the replicas that [`Attempts::defer`] has remembered.
+    pub fn take_deferred(&mut self) -> Vec<Contact> {
         std::mem::take(&mut self.round)
     }
 
@@ -187,6 +197,7 @@ impl Attempts {
         Self { check, ..self }
     }
 
+    /// Returns the state of the update's check, which the protocol changes if the check fails.
     pub fn check_mut(&mut self) -> &mut CheckState {
         &mut self.check
     }
@@ -195,7 +206,8 @@ impl Attempts {
     pub fn replace_outdated(&mut self, replica: Contact, bytes: Vec<u8>, retry_at: Duration) {
         self.sent.remove(&replica);
         self.bytes = bytes;
-        self.release(retry_at);
+        self.round.clear();
+        self.restart_timer(retry_at);
     }
 
     /// Marks the update as having an idempotency key, so that its period cannot change.
@@ -211,7 +223,10 @@ impl Attempts {
     /// Returns whether the last refusal said that the update's period is too old. A period that is too new
     /// only means that this replica lags behind.
     pub fn has_expired(&self) -> bool {
-        matches!(self.last_refusal, Some(Refusal::OutsideWindow { period }) if Some(period) > self.period)
+        let Some(Refusal::OutsideWindow { period: replica_period }) = self.last_refusal else {
+            return false;
+        };
+        self.period.is_none_or(|period| period < replica_period)
     }
 
     /// Returns whether the update can move to this other period, because no copy of it can take effect.
@@ -221,6 +236,7 @@ impl Attempts {
 
     /// Replaces the update by the same one in another period.
     pub fn renew(&mut self, bytes: Vec<u8>, period: Period) {
+        debug_assert!(self.may_renew(period), "the update could take effect in both periods");
         debug!(id = %self.id, period, "moved an update to another period");
         self.bytes = bytes;
         self.period = Some(period);
@@ -229,34 +245,48 @@ impl Attempts {
 
     // ---- timers ----
 
+    /// Returns the time of the next retry or dependency check, whichever comes first.
     pub fn deadline(&self) -> Duration {
-        self.retry_at.map_or(self.dependency_check_at, |at| at.min(self.dependency_check_at))
+        match self.retry_at {
+            Some(retry_at) => retry_at.min(self.dependency_check_at),
+            None => self.dependency_check_at,
+        }
     }
 
-    /// Starts the timer for the next retry.
+    /// Starts the timer for the next retry, with twice the timeout of the last round, up to a limit.
     pub fn start_round(&mut self, now: Duration, retry_after: Duration) {
-        let factor = 1u32.checked_shl(self.rounds).unwrap_or(BACKOFF_FACTOR_MAX);
-        self.retry_at = Some(now + retry_after * factor.min(BACKOFF_FACTOR_MAX));
-        self.allowance = Duration::ZERO;
+        let factor = 2u32.saturating_pow(self.rounds).min(BACKOFF_FACTOR_MAX);
+        self.restart_timer(now + retry_after * factor);
         self.rounds += 1;
+    }
+
+    /// Sets the end of the current round, without raising the backoff.
+    pub fn restart_timer(&mut self, retry_at: Duration) {
+        self.retry_at = Some(retry_at);
+        self.allowance = Duration::ZERO;
     }
 
     /// Ends the round if its time is over, and returns the replicas that were silent in it.
     pub fn poll_retry(&mut self, now: Duration) -> Option<Vec<Contact>> {
-        self.retry_at.take_if(|at| *at <= now)?;
+        if now < self.retry_at? {
+            return None;
+        }
+
         debug!(id = %self.id, round = self.rounds, "retrying a request after a timeout");
+        self.retry_at = None;
         Some(std::mem::take(&mut self.round))
     }
 
     /// Returns whether it is time to check whether any replica has the request's dependencies. The interval
     /// between these checks doubles each time.
     pub fn poll_dependency_check(&mut self, now: Duration, retry_after: Duration) -> bool {
-        let is_due = self.dependency_check_at <= now;
-        if is_due {
-            self.dependency_check_at =
-                now + now.saturating_sub(self.first_sent_at).max(retry_after);
+        if now < self.dependency_check_at {
+            return false;
         }
-        is_due
+
+        let waited = now.saturating_sub(self.first_sent_at);
+        self.dependency_check_at = now + waited.max(retry_after);
+        true
     }
 
     /// Postpones the retry by the time that the network needs for the request.
@@ -265,18 +295,24 @@ impl Attempts {
     /// replicas. While a large request or reply is in transit, the retry is postponed further, because a
     /// duplicate would slow the transfer down.
     pub fn allow_for_network(&mut self, cx: &SessionParts<'_>, consensus_time: Duration) {
-        let links = || self.round.iter().map(|replica| cx.replicas.link(*replica));
-        let allowance =
-            links().map(|link| link.round_trip * 2).max().unwrap_or_default() + consensus_time;
-
-        let mut retry_at = self.retry_at.map(|at| at + allowance.saturating_sub(self.allowance));
-        if links().any(|link| link.is_transferring()) {
-            self.is_large = true;
-            retry_at = retry_at.map(|at| at.max(cx.now + cx.setup.retry_after * 2 + allowance));
+        let mut round_trip = Duration::ZERO;
+        let mut is_transferring = false;
+        for &replica in &self.round {
+            let link = cx.replicas.link(replica);
+            round_trip = round_trip.max(link.round_trip);
+            is_transferring |= link.is_transferring();
         }
+        let allowance = round_trip * 2 + consensus_time;
 
-        self.retry_at = retry_at;
+        if let Some(retry_at) = &mut self.retry_at {
+            // A round can get here several times. If each added the whole allowance, it would never end.
+            *retry_at += allowance.saturating_sub(self.allowance);
+            if is_transferring {
+                *retry_at = (*retry_at).max(cx.now + cx.setup.retry_after * 2 + allowance);
+            }
+        }
         self.allowance = self.allowance.max(allowance);
+        self.is_large |= is_transferring;
     }
 
     /// Postpones all timers if the request is waiting for its turn at a busy replica, and returns whether it
@@ -285,21 +321,27 @@ impl Attempts {
     /// Retries and dependency checks would multiply the load just when the replica has too much, so that a
     /// short backlog could last forever.
     pub fn wait_if_queued(&mut self, cx: &SessionParts<'_>, queues: u32) -> bool {
-        let is_queued = self.round.iter().any(|replica| match self.sent.get(replica) {
-            Some(copies) => {
-                let waited = cx.now.saturating_sub(copies.last_sent_at);
-                cx.replicas.is_queued_at(*replica, waited / queues)
-            }
-            None => cx.replicas.is_status_queued(cx.now, *replica),
-        });
-
-        if is_queued {
-            // Look again soon, because the replica may die or catch up meanwhile.
-            let at = cx.now + cx.setup.retry_after;
-            self.retry_at = self.retry_at.map(|retry_at| retry_at.max(at));
-            self.dependency_check_at = self.dependency_check_at.max(at);
+        if !self.round.iter().any(|replica| self.is_queued_at(cx, *replica, queues)) {
+            return false;
         }
-        is_queued
+
+        // Look again soon, because the replica may die or catch up meanwhile.
+        let look_again_at = cx.now + cx.setup.retry_after;
+        if let Some(retry_at) = self.retry_at {
+            self.retry_at = Some(retry_at.max(look_again_at));
+        }
+        self.dependency_check_at = self.dependency_check_at.max(look_again_at);
+        true
+    }
+
+    /// Returns whether the load of this replica explains why it has not answered yet.
+    fn is_queued_at(&self, cx: &SessionParts<'_>, replica: Contact, queues: u32) -> bool {
+        let Some(copies) = self.sent.get(&replica) else {
+            // The request is deferred, so it is the status that we wait for.
+            return cx.replicas.is_status_queued(cx.now, replica);
+        };
+        let waited = cx.now.saturating_sub(copies.last_sent_at);
+        cx.replicas.is_queued_at(replica, waited / queues)
     }
 
     // ---- replies ----
@@ -307,24 +349,30 @@ impl Attempts {
     /// Updates the response time of the sender, and of the replicas that have not answered yet.
     pub fn on_answer(&self, now: Duration, sender: Contact, replicas: &mut Replicas) {
         if self.is_abandoned {
+            // Nobody may have read the socket meanwhile, so we cannot tell when the reply arrived.
             return;
         }
         if self.is_large {
-            return replicas.on_answer(sender, None);
+            // The time went into the transfer, and says nothing about the replica.
+            replicas.on_answer(sender, None);
+            return;
         }
 
         for (&replica, copies) in &self.sent {
             let elapsed = now.saturating_sub(copies.last_sent_at);
-            if replica == sender {
-                // The reply to a retried request may belong to either copy (Karn's algorithm).
-                let is_usable = copies.sent == 1 || !replicas.is_measured(sender);
-                replicas.on_answer(sender, is_usable.then_some(elapsed));
-            } else {
+            if replica != sender {
                 replicas.on_slower_than(replica, elapsed);
+            } else if copies.sent == 1 || !replicas.is_measured(sender) {
+                replicas.on_answer(sender, Some(elapsed));
+            } else {
+                // The reply to a retried request may belong to either copy (Karn's algorithm), so it must not
+                // change an existing measurement.
+                replicas.on_answer(sender, None);
             }
         }
     }
 
+    /// Records that a replica has refused one copy, and stops waiting for it in this round.
     pub fn on_refusal(&mut self, replica: Contact, reason: Refusal) {
         self.check.on_refusal();
         self.refusals += 1;
@@ -359,14 +407,17 @@ impl Attempts {
         self.last_refusal = None;
     }
 
+    /// Records that the reply does not fit the types of this program.
     pub fn on_unreadable_reply(&mut self, problem: DataError) {
         self.bad_reply = Some(ClientError::UnreadableAnswer(problem));
     }
 
+    /// Records that the answer is too large to be sent, unless an earlier reply was unusable too.
     pub fn on_oversized_reply(&mut self, bytes: u64) {
         self.bad_reply.get_or_insert(ClientError::AnswerTooLarge { bytes });
     }
 
+    /// Returns the number of refusals since the last [`Attempts::forget_refusals`].
     pub fn refusals(&self) -> u32 {
         self.refusals
     }
@@ -376,6 +427,7 @@ impl Attempts {
         self.last_refusal == Some(Refusal::MissingDependency)
     }
 
+    /// Returns the reason of the last refusal, or the one from [`Attempts::set_refutation`].
     pub fn last_refusal(&self) -> Option<Refusal> {
         self.last_refusal
     }
@@ -391,28 +443,32 @@ impl Attempts {
     /// Returns whether the request should fail before its deadline, because retries would be refused too, or
     /// the reply is unusable.
     pub fn is_hopeless(&self, directory: &ReplicaDirectory) -> bool {
-        let has_refused =
-            |replica| self.sent.get(&replica).is_some_and(|copies| copies.refused > 0);
-        let all_refuse = || directory.members().all(has_refused);
+        if self.bad_reply.is_some() {
+            return true;
+        }
+        let Some(refusal) = self.last_refusal else { return false };
 
-        let is_refused = match self.last_refusal {
-            Some(Refusal::Encoding | Refusal::NotPermitted | Refusal::KeyReused) => true,
-            Some(Refusal::DependencyFailed | Refusal::Damaged) => all_refuse(),
+        let members = directory.members().count();
+        let refusing = directory.members().filter(|member| self.is_refused_by(*member)).count();
+        let all_refuse = refusing == members;
+
+        match refusal {
+            Refusal::Encoding | Refusal::NotPermitted | Refusal::KeyReused => true,
+            // These describe the state of one replica, so another one may still serve the request.
+            Refusal::DependencyFailed | Refusal::Damaged => all_refuse,
             // Wait for outstanding copies, because the update can be renewed if they are refused too. But
             // stop once most members have refused, so that a dead member cannot keep the session waiting.
-            Some(Refusal::OutsideWindow { .. }) if self.has_expired() => {
-                let refusing = directory.members().filter(|member| has_refused(*member)).count();
-                !self.may_be_recorded() || 2 * refusing > directory.members().count()
+            Refusal::OutsideWindow { .. } if self.has_expired() => {
+                !self.may_be_recorded() || 2 * refusing > members
             }
-            Some(Refusal::OutsideWindow { .. }) => all_refuse(),
+            // The period is too new, which only means that this replica lags behind.
+            Refusal::OutsideWindow { .. } => all_refuse,
             // One replica with changed types must not stop the clients of the others.
-            Some(Refusal::OtherVersion { client, replica }) => {
-                client.version == replica.version && all_refuse()
+            Refusal::OtherVersion { client, replica } => {
+                client.version == replica.version && all_refuse
             }
             _ => self.is_refused_permanently(),
-        };
-
-        is_refused || self.bad_reply.is_some()
+        }
     }
 
     /// Returns whether retries would fail forever, and block all later requests of the session.
@@ -432,6 +488,7 @@ impl Attempts {
         self.may_be_recorded() && !self.is_refused_permanently() && !self.has_expired()
     }
 
+    /// Notes that the caller has given up, while the session keeps retrying the update.
     pub fn abandon(&mut self) {
         self.is_abandoned = true;
     }
@@ -459,29 +516,50 @@ impl Attempts {
 
     /// Returns the error of a query that ends now.
     pub fn query_error(&self, missing: Option<UnavailableDependencies>) -> ClientError {
-        self.bad_reply.clone().unwrap_or_else(|| self.error_without_effect(missing))
+        match &self.bad_reply {
+            Some(error) => error.clone(),
+            None => self.error_without_effect(missing),
+        }
     }
 
+    /// Returns the error of a request that has not taken effect, and never will.
     fn error_without_effect(&self, missing: Option<UnavailableDependencies>) -> ClientError {
-        match (self.blame(missing), self.last_refusal) {
-            (Some(missing), _) => ClientError::DependencyUnavailable(missing),
-            (None, Some(reason)) => ClientError::Refused(reason),
-            (None, None) => ClientError::TimedOut { tried: Vec::new() },
+        if let Some(missing) = self.blame(missing) {
+            return ClientError::DependencyUnavailable(missing);
+        }
+        match self.last_refusal {
+            Some(reason) => ClientError::Refused(reason),
+            None => ClientError::TimedOut { tried: Vec::new() },
         }
     }
 
     /// Returns the missing dependencies if they explain the failure, or `None` if the last refusal explains
     /// it better.
     fn blame(&self, missing: Option<UnavailableDependencies>) -> Option<UnavailableDependencies> {
-        let is_refusal = self.is_refused_permanently()
+        let missing = missing?;
+
+        let has_other_cause = self.is_refused_permanently()
             || matches!(self.last_refusal, Some(Refusal::DependencyFailed | Refusal::NoQuorum));
+        if has_other_cause {
+            return None;
+        }
+
         // A replica often lags a little, so its lag does not explain a refusal such as that of a full disk.
+        let only_lags = missing.waiting_at.is_some();
         let may_have_waited = matches!(
             self.last_refusal,
             None | Some(Refusal::Overloaded | Refusal::MissingDependency)
         );
+        if only_lags && !may_have_waited {
+            return None;
+        }
 
-        missing.filter(|missing| !is_refusal && (missing.waiting_at.is_none() || may_have_waited))
+        Some(missing)
+    }
+
+    /// Returns whether this replica has refused at least one copy.
+    fn is_refused_by(&self, replica: Contact) -> bool {
+        self.sent.get(&replica).is_some_and(|copies| copies.refused > 0)
     }
 }
 

@@ -23,10 +23,12 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct RecentReplica {
     replica: Contact,
     caught_up_at: Duration,
+    /// The time of the replica's last reply, or of the catch-up if there was none since.
     replied_at: Duration,
 }
 
 impl RecentReplica {
+    /// Remembers the replica that a catch-up has just selected.
     pub fn new(now: Duration, replica: Contact) -> Self {
         Self { replica, caught_up_at: now, replied_at: now }
     }
@@ -40,12 +42,25 @@ impl RecentReplica {
 
     /// Returns the replica, if the next update can go to it without a catch-up.
     pub fn for_checked_update(&self, cx: &SessionParts<'_>) -> Option<Contact> {
-        let is_busy = cx.now < self.replied_at + CHECKED_WITHIN
-            && cx.now < self.caught_up_at + CATCH_UP_INTERVAL;
+        let has_just_replied = cx.now < self.replied_at + CHECKED_WITHIN;
+        let is_catch_up_due = cx.now >= self.caught_up_at + CATCH_UP_INTERVAL;
+        if !has_just_replied || is_catch_up_due {
+            return None;
+        }
+
+        // Since the catch-up, the route or the members may have changed, or the replica may have failed a
+        // request. A new catch-up then selects the replica again.
         let is_usable = cx.replicas.is_on_route(self.replica)
             && cx.replicas.directory().takes_updates(self.replica)
             && !cx.replicas.is_penalised(self.replica);
+        if !is_usable {
+            return None;
+        }
 
-        (is_busy && is_usable && cx.replicas.sends_one_copy(cx.setup)).then_some(self.replica)
+        // The check of one replica says nothing about the copies that go to others.
+        if !cx.replicas.sends_one_copy(cx.setup) {
+            return None;
+        }
+        Some(self.replica)
     }
 }

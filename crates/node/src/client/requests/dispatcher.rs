@@ -5,6 +5,10 @@
 //! take effect, the update is *abandoned*: the dispatcher keeps retrying it, because later requests must
 //! depend on it. `attempts.rs` computes the retry timeouts and their backoff, and explains how an update is
 //! *renewed* with a later *period*. `checked_updates.rs` explains checked updates.
+//!
+//! The first copy of a request is *deferred* if the session needs a replica's status before it can send it:
+//! see [`send_or_defer`]. Such a request counts as in flight, unlike one that `mod.rs` *holds* because the
+//! dispatcher cannot take it yet.
 
 use super::{attempts::Attempts, attempts_table::AttemptsTable};
 use crate::{
@@ -29,7 +33,7 @@ use chinwag_proto::{
     storage::encoding::DataError,
 };
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     net::SocketAddr,
     time::Duration,
 };
@@ -53,11 +57,12 @@ const PERIOD_TRUSTED_FOR: Duration = Duration::from_secs(30);
 pub(in crate::client) struct Dispatcher {
     front_end: FrontEnd,
     state: FrontEndState,
-    /// For each request in `state.outbox`, in the same order: its owner, and whether it is a checked update.
-    unsent: VecDeque<(OperationId, CheckState)>,
+    /// One entry for each request in `state.outbox`, in the same order.
+    unsent: VecDeque<Unsent>,
     /// The operation that waits for a request in flight, by the request's number. An update without one was
     /// abandoned with an unknown outcome, and is still retried.
     owners: BTreeMap<u64, OperationId>,
+    /// The retry state of each request in `state.in_flight`.
     attempts: AttemptsTable,
     /// The number of requests so far.
     submitted: u64,
@@ -65,6 +70,13 @@ pub(in crate::client) struct Dispatcher {
     /// until a flush reports it.
     expired: Option<ClientError>,
     completions: VecDeque<Completion>,
+}
+
+/// What the dispatcher remembers about a request that waits in the protocol's outbox, and has no number yet.
+struct Unsent {
+    owner: OperationId,
+    /// Whether the request is a checked update.
+    check: CheckState,
 }
 
 impl Dispatcher {
@@ -87,10 +99,12 @@ impl Dispatcher {
         }
     }
 
+    /// Returns the variables of the protocol's client, such as the timestamp of all that it has seen.
     pub fn state(&self) -> &FrontEndState {
         &self.state
     }
 
+    /// Returns the client identifier that requests currently carry. [`Dispatcher::restart`] can change it.
     pub fn client_id(&self) -> ClientId {
         self.front_end.id
     }
@@ -118,6 +132,11 @@ impl Dispatcher {
         !self.owners.is_empty() || !self.unsent.is_empty()
     }
 
+    /// Returns the number of operations that wait for a request.
+    pub(super) fn awaited_count(&self) -> usize {
+        self.owners.len() + self.unsent.len()
+    }
+
     /// Returns whether a caller waits for the reply to this request.
     pub(super) fn awaits(&self, id: RequestId) -> bool {
         self.number(id).is_some_and(|number| self.owners.contains_key(&number))
@@ -128,6 +147,7 @@ impl Dispatcher {
         self.attempts.values().any(|attempts| attempts.receivers().any(|to| to == replica))
     }
 
+    /// Returns whether the session has several callers, whose requests do not wait for each other.
     pub(super) fn is_shared(&self) -> bool {
         self.front_end.is_shared
     }
@@ -145,13 +165,21 @@ impl Dispatcher {
     ///
     /// Only ordered updates wait for an ordered one. Otherwise a site without a quorum would serve nothing.
     pub(super) fn must_hold_back(&self, request: &Request) -> bool {
-        let mut abandoned =
-            self.state.in_flight.iter().filter(|(number, _)| !self.owners.contains_key(number));
+        if !self.is_shared() {
+            return false;
+        }
         // Each owner has one request in flight, so with equal counts nothing is abandoned and we can skip the
         // scan.
-        self.front_end.is_shared
-            && self.owners.len() < self.state.in_flight.len()
-            && abandoned.any(|(_, sent)| is_ordered(request) || !is_ordered(&sent.request))
+        if self.owners.len() >= self.state.in_flight.len() {
+            return false;
+        }
+
+        for (&number, sent) in &self.state.in_flight {
+            if self.is_abandoned(number) && (is_ordered(request) || !is_ordered(&sent.request)) {
+                return true;
+            }
+        }
+        false
     }
 
     /// Returns whether the session is busy enough to measure the response times of other replicas.
@@ -166,7 +194,8 @@ impl Dispatcher {
 
     /// Returns the addresses to which the request of an operation was sent.
     pub(super) fn destinations(&self, id: OperationId) -> Vec<SocketAddr> {
-        self.number_of(id).map(|number| self.attempts[&number].addresses()).unwrap_or_default()
+        let Some(number) = self.number_of(id) else { return Vec::new() };
+        self.attempts[&number].addresses()
     }
 
     /// Makes all later requests depend on these updates.
@@ -212,19 +241,39 @@ impl Dispatcher {
         }
     }
 
-    /// Moves an update to the current period of the session, if that is safe. Returns whether the update was
-    /// moved.
-    fn renew(&mut self, cx: &SessionParts<'_>, number: u64) -> bool {
-        let period = self.state.label.period;
-        let attempts = self.attempts.get_mut(number).filter(|sent| sent.may_renew(period));
-        let Some(attempts) = attempts else { return false };
-        let Some(message) = self.front_end.renew(&mut self.state, number) else { return false };
-        attempts.renew(encode(cx, self.front_end.id, &self.state.ts, &message), period);
-        true
+    /// Checks that the dispatcher's records agree with the protocol's state, if debug assertions are on.
+    pub fn assert_invariants(&self) {
+        let in_flight = &self.state.in_flight;
+        debug_assert_eq!(
+            self.unsent.len(),
+            self.state.outbox.len(),
+            "a queued request would get the wrong owner"
+        );
+        debug_assert!(
+            self.owners.keys().all(|number| in_flight.contains_key(number)),
+            "an operation waits for a request that is not in flight"
+        );
+        debug_assert_eq!(
+            self.owners.values().collect::<BTreeSet<_>>().len(),
+            self.owners.len(),
+            "an operation waits for several requests"
+        );
+        debug_assert!(
+            !in_flight.keys().any(|number| self.is_query(*number) && self.is_abandoned(*number)),
+            "a query is retried although nobody waits for it"
+        );
+        // The converse does not hold with the seeded bugs that retry a request under another number.
+        debug_assert!(
+            in_flight.keys().all(|number| self.attempts.contains_key(number)),
+            "a request in flight would never be retried"
+        );
+        self.attempts.assert_invariants();
     }
 
     // ---- operations ----
 
+    /// Passes the request of an operation to the protocol, which sends it as soon as it need not wait for
+    /// earlier ones.
     pub(super) fn submit(
         &mut self,
         cx: &mut SessionParts<'_>,
@@ -233,11 +282,13 @@ impl Dispatcher {
         check: CheckState,
     ) {
         self.submitted += 1;
-        self.unsent.push_back((id, check));
+        self.unsent.push_back(Unsent { owner: id, check });
         self.step(cx, Input::Request(request));
     }
 
     /// Sends an update with an idempotency key, whose identifier covers its dependencies, period and time.
+    ///
+    /// Call [`Dispatcher::restart`] with that identifier first.
     pub(super) fn submit_keyed(
         &mut self,
         cx: &mut SessionParts<'_>,
@@ -246,28 +297,36 @@ impl Dispatcher {
         label: UpdateLabel,
         check: CheckState,
     ) {
+        assert!(self.is_empty(), "a keyed update would discard other requests");
+
         let session_period = self.state.label.period;
         self.state = self.front_end.resume(self.state.ts.clone(), self.state.next);
         self.state.label = label;
 
+        // Statuses from before this request must not be used to explain its failure.
         cx.replicas.forget_statuses();
         self.submit(cx, id, Request::Update(op), check);
+
+        // The period in `label` comes from tokens, and applies only to this update.
         self.state.label.period = session_period;
     }
 
+    /// Returns the next result that a reply has produced.
     pub(super) fn poll_completion(&mut self) -> Option<Completion> {
         self.completions.pop_front()
     }
 
     /// Lets an operation wait for the oldest abandoned update. Returns false if there is none.
     pub(super) fn await_abandoned(&mut self, id: OperationId) -> bool {
-        let mut numbers = self.state.in_flight.keys();
-        let abandoned = || numbers.find(|number| !self.owners.contains_key(number)).copied();
-        let Some(number) = self.number_of(id).or_else(abandoned) else { return false };
+        if self.number_of(id).is_some() {
+            // The operation still waits for the update that an earlier call has given it.
+            return true;
+        }
+        let oldest = self.state.in_flight.keys().find(|number| self.is_abandoned(**number));
+        let Some(&number) = oldest else { return false };
 
-        if self.owners.insert(number, id).is_none()
-            && let Some(attempts) = self.attempts.get_mut(number)
-        {
+        self.owners.insert(number, id);
+        if let Some(attempts) = self.attempts.get_mut(number) {
             attempts.forget_refusals();
         }
         true
@@ -278,22 +337,16 @@ impl Dispatcher {
         &self,
         cx: &SessionParts<'_>,
     ) -> impl Iterator<Item = OperationId> {
-        let has_no_alternative = cx.replicas.route() != Route::Fastest;
-        let is_hopeless = move |attempts: &Attempts| {
-            attempts.is_hopeless(cx.replicas.directory())
-                || attempts.has_found_no_quorum(cx.now)
-                || has_no_alternative && attempts.refusals() > 0 && !attempts.lacks_dependencies()
-        };
-
-        let hopeless =
-            self.attempts.with_failures().filter(move |(_, attempts)| is_hopeless(attempts));
-        hopeless.filter_map(|(number, _)| self.owners.get(number).copied())
+        self.attempts
+            .with_failures()
+            .filter(|number| is_hopeless(cx, &self.attempts[number]))
+            .filter_map(|number| self.owners.get(&number).copied())
     }
 
     /// Returns whether the request of this operation would stay in progress after [`Dispatcher::give_up`].
     pub(super) fn must_retry(&self, id: OperationId) -> bool {
-        self.number_of(id)
-            .is_some_and(|number| !self.is_query(number) && self.attempts[&number].must_retry())
+        let Some(number) = self.number_of(id) else { return false };
+        !self.is_query(number) && self.attempts[&number].must_retry()
     }
 
     /// Stops waiting for the request of an operation, and returns its error. `None` if it has no request.
@@ -305,21 +358,27 @@ impl Dispatcher {
         cx: &mut SessionParts<'_>,
         id: OperationId,
     ) -> Option<ClientError> {
-        if let Some(index) = self.unsent.iter().rposition(|(unsent, _)| *unsent == id) {
+        if let Some(index) = self.unsent.iter().rposition(|unsent| unsent.owner == id) {
             self.unsent.remove(index);
             self.step(cx, Input::Cancel(Cancel::Queued { index }));
-            let refusal = cx.verifier.refutation().map(ClientError::Refused);
-            return Some(refusal.unwrap_or(ClientError::EarlierUpdatePending));
+            return Some(match cx.verifier.refutation() {
+                Some(reason) => ClientError::Refused(reason),
+                None => ClientError::EarlierUpdatePending,
+            });
         }
 
         let number = self.number_of(id)?;
+        let attempts = &self.attempts[&number];
         let missing = cx.replicas.missing_dependencies(&self.state.in_flight[&number].prev);
         let error = if self.is_query(number) {
-            self.attempts[&number].query_error(missing)
+            attempts.query_error(missing)
         } else {
-            self.attempts[&number].update_error(self.is_ordered(number), missing)
+            attempts.update_error(self.is_ordered(number), missing)
         };
-        if self.attempts[&number].has_expired() && !error.had_no_effect() {
+
+        // An expired update is not retried, so a later flush would find nothing to wait for. It must still
+        // report that the outcome is unknown.
+        if attempts.has_expired() && !error.had_no_effect() {
             self.expired = Some(error.clone());
         }
 
@@ -339,9 +398,10 @@ impl Dispatcher {
         self.expired.take()
     }
 
-    /// Cancels an abandoned update.
+    /// Cancels an abandoned update. Does nothing if an operation waits for it.
     pub fn retract(&mut self, cx: &mut SessionParts<'_>, id: RequestId) {
-        if let Some(number) = self.number(id).filter(|number| !self.owners.contains_key(number)) {
+        let Some(number) = self.number(id) else { return };
+        if self.is_abandoned(number) {
             debug!(%id, "stopped retrying an update");
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
@@ -349,6 +409,7 @@ impl Dispatcher {
 
     // ---- time ----
 
+    /// Returns when [`Dispatcher::on_timeout`] must be called next.
     pub fn deadline(&self) -> Option<Duration> {
         self.attempts.deadline()
     }
@@ -357,70 +418,61 @@ impl Dispatcher {
     /// dependencies.
     pub fn on_timeout(&mut self, cx: &mut SessionParts<'_>) {
         for number in self.attempts.due(cx.now) {
-            let is_ordered = self.is_ordered(number);
-            let Some(attempts) = self.attempts.get_mut(number) else { continue };
-
-            let round_trips = if is_ordered { CONSENSUS_ROUND_TRIPS } else { 0 };
-            attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
-            if attempts.wait_if_queued(cx, if is_ordered { CONSENSUS_QUEUES } else { 1 }) {
-                continue;
-            }
-
-            let must_check = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
-
-            if let Some(silent) = attempts.poll_retry(cx.now) {
-                cx.replicas.request_lookup();
-                for replica in silent {
-                    cx.replicas.penalise(replica);
-                }
-                self.step(cx, Input::Timer(Timer::Retry { number }));
-            }
-
-            let in_flight = self.state.in_flight.get(&number);
-            if must_check && in_flight.is_some_and(|in_flight| in_flight.prev.weight() > 0) {
-                cx.replicas.request_dependency_check();
-            }
+            self.on_request_timeout(cx, number);
         }
         self.attempts.reindex();
+    }
+
+    /// Handles the timers of one request whose deadline has come.
+    fn on_request_timeout(&mut self, cx: &mut SessionParts<'_>, number: u64) {
+        let is_ordered = self.is_ordered(number);
+        let Some(attempts) = self.attempts.get_mut(number) else { return };
+
+        // A distant or busy replica has not failed, so it gets more time first.
+        let round_trips = if is_ordered { CONSENSUS_ROUND_TRIPS } else { 0 };
+        let queues = if is_ordered { CONSENSUS_QUEUES } else { 1 };
+        attempts.allow_for_network(cx, cx.replicas.longest_round_trip() * round_trips);
+        if attempts.wait_if_queued(cx, queues) {
+            return;
+        }
+
+        let is_check_due = attempts.poll_dependency_check(cx.now, cx.setup.retry_after);
+
+        if let Some(silent) = attempts.poll_retry(cx.now) {
+            // A silent replica may have moved to another address, or left the cluster.
+            cx.replicas.request_lookup();
+            for replica in silent {
+                cx.replicas.penalise(replica);
+            }
+            self.step(cx, Input::Timer(Timer::Retry { number }));
+        }
+
+        let sent = self.state.in_flight.get(&number);
+        let has_dependencies = sent.is_some_and(|sent| sent.prev.weight() > 0);
+        if is_check_due && has_dependencies {
+            cx.replicas.request_dependency_check();
+        }
     }
 
     // ---- replies ----
 
     /// Handles a reply or a refusal from a replica.
     pub fn on_message(&mut self, cx: &mut SessionParts<'_>, replica: Contact, message: Message) {
-        match &message {
+        match message {
             // The answer may come from the wrong replica. The query is sent again once the session knows the
             // configuration.
-            Message::QueryReply { .. } if cx.replicas.is_route_unsure() => return,
+            Message::QueryReply { .. } if cx.replicas.is_route_unsure() => {}
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
                 debug!(%id, peer = cx.replicas.address(replica).map(display), "a replica answered a request");
-                if let Some(number) = self.number(*id)
-                    && self.is_awaited()
-                    && let Some(attempts) = self.attempts.get(&number)
-                {
-                    attempts.on_answer(cx.now, replica, cx.replicas);
-                    if self.is_query(number) {
-                        let prev = &self.state.in_flight[&number].prev;
-                        for slower in attempts.receivers().filter(|other| *other != replica) {
-                            cx.replicas.on_query_overtaken(slower, prev);
-                        }
-                    }
-                }
+                self.measure_reply(cx, replica, id);
+                self.deliver(cx, replica, message);
             }
-            &Message::Refused { id, reason: reason @ Refusal::OutsideWindow { .. } } => {
-                return self.on_outside_window(cx, replica, id, reason);
+            Message::Refused { id, reason: reason @ Refusal::OutsideWindow { .. } } => {
+                self.on_outside_window(cx, replica, id, reason);
             }
-            &Message::Refused { id, reason } => {
-                let may_try_next = self.on_refusal(cx, replica, id, reason);
-                if !may_try_next {
-                    return;
-                }
-            }
-            _ => {}
+            Message::Refused { id, reason } => self.on_refusal(cx, replica, id, reason),
+            _ => self.deliver(cx, replica, message),
         }
-
-        let sender = cx.replicas.directory().id_of(replica).unwrap_or(ReplicaId::READ_REPLICA);
-        self.step(cx, Input::Message(Sender::Replica(sender), message));
     }
 
     /// Handles the reply of a replica with a later version of the service, which has declined an update.
@@ -432,6 +484,7 @@ impl Dispatcher {
         ts: Timestamp,
         reason: String,
     ) {
+        // For the protocol, the update ends like any other. Only the result for its owner differs.
         let earlier = self.completions.len();
         self.on_message(cx, sender, Message::UpdateReply { id, ts, decided: None });
         if let Some(completion) = self.completions.get_mut(earlier) {
@@ -455,6 +508,7 @@ impl Dispatcher {
         let check = attempts.check_mut();
         let Some(renewed) = self.front_end.on_outdated(&mut self.state, number, check, value_ts)
         else {
+            // The refusal is late: a retry with the old dependencies may be recorded, so they cannot change.
             return;
         };
         debug!(%id, peer = cx.replicas.address(replica).map(display), "a checked update was outdated");
@@ -469,6 +523,64 @@ impl Dispatcher {
             let error = ClientError::Refused(Refusal::Outdated);
             self.completions.push_back(Completion::new(owner, Err(error)));
             self.retract(cx, id);
+        }
+    }
+
+    /// Handles the news that `member` reaches a quorum. Sends it the updates that others have refused for
+    /// lack of a quorum, provided that its `replica_ts` covers their dependencies.
+    pub(super) fn on_quorum(
+        &mut self,
+        cx: &mut SessionParts<'_>,
+        member: Contact,
+        replica_ts: &Timestamp,
+    ) {
+        let failed: Vec<_> = self.attempts.with_failures().collect();
+        for number in failed {
+            let may_send = self.attempts[&number].awaits_quorum_at(member)
+                && replica_ts.covers(&self.state.in_flight[&number].prev);
+            if !may_send {
+                continue;
+            }
+            let Some(attempts) = self.attempts.get_mut(number) else { continue };
+
+            // `on_refusal` has spared these replicas, but now we know that a better one is within reach.
+            for isolated in attempts.receivers() {
+                cx.replicas.penalise(isolated);
+            }
+            attempts.start_round(cx.now, cx.setup.retry_after);
+            transmit(cx, attempts, member);
+        }
+    }
+
+    /// Notes that the reply to a request does not fit the types of this program, so that the request fails.
+    pub fn on_unreadable_reply(&mut self, id: RequestId, problem: DataError) {
+        if let Some(attempts) = self.attempts_mut(id) {
+            attempts.on_unreadable_reply(problem);
+        }
+    }
+
+    /// Notes that the reply to a request is too large to be sent, so that the request fails.
+    pub fn on_oversized_reply(&mut self, id: RequestId, bytes: u64) {
+        if let Some(attempts) = self.attempts_mut(id) {
+            attempts.on_oversized_reply(bytes);
+        }
+    }
+
+    /// Updates the response times of the replicas that got a request, now that `sender` has answered it.
+    fn measure_reply(&self, cx: &mut SessionParts<'_>, sender: Contact, id: RequestId) {
+        // If no caller waits, nobody reads the socket, so the reply may have arrived long ago.
+        if !self.is_awaited() {
+            return;
+        }
+        let Some(number) = self.number(id) else { return };
+        let Some(attempts) = self.attempts.get(&number) else { return };
+
+        attempts.on_answer(cx.now, sender, cx.replicas);
+        if self.is_query(number) {
+            let prev = &self.state.in_flight[&number].prev;
+            for slower in attempts.receivers().filter(|other| *other != sender) {
+                cx.replicas.on_query_overtaken(slower, prev);
+            }
         }
     }
 
@@ -487,10 +599,11 @@ impl Dispatcher {
 
         let has_expired = attempts.has_expired();
         let may_try_next = may_retry_immediately(cx, attempts);
+        // The protocol only adopts the replica's period, so there are no effects to carry out.
         self.front_end.on_refused(&mut self.state, id, reason, &mut Effects::default());
 
         let number = id.serial.number;
-        let is_abandoned = !self.owners.contains_key(&number);
+        let is_abandoned = self.is_abandoned(number);
         if is_abandoned && has_expired {
             // The update would block all later requests forever.
             let refused = Some(reason);
@@ -498,87 +611,71 @@ impl Dispatcher {
             self.expired =
                 Some(ClientError::OutcomeUnknown { id, is_ordered, refused, missing: None });
             self.retract(cx, id);
-        } else if !is_abandoned
-            && self.renew(cx, number)
-            && let Some(attempts) = self.attempts.get_mut(number)
-        {
+            return;
+        }
+
+        if !is_abandoned && let Some(attempts) = self.renew(cx, number) {
             transmit(cx, attempts, replica);
-        } else if !has_expired && may_try_next {
+            return;
+        }
+
+        // A period that is too new only means that this replica lags behind, so another one may accept it.
+        if !has_expired && may_try_next {
             cx.replicas.penalise(replica);
             self.step(cx, Input::Timer(Timer::Retry { number }));
         }
     }
 
-    /// Records a refusal. Returns whether the protocol may send the request to the next replica immediately.
+    /// Handles a refusal that is not about the period. Unless the request is retried or cancelled here, it
+    /// waits for its timer, or fails as one of the [`Dispatcher::hopeless_operations`].
     fn on_refusal(
         &mut self,
         cx: &mut SessionParts<'_>,
         replica: Contact,
         id: RequestId,
         reason: Refusal,
-    ) -> bool {
-        let is_abandoned = !self.owners.contains_key(&id.serial.number);
-        let Some(attempts) = self.attempts_mut(id) else { return false };
+    ) {
+        let is_abandoned = self.is_abandoned(id.serial.number);
+        let Some(attempts) = self.attempts_mut(id) else { return };
         debug!(%id, peer = cx.replicas.address(replica).map(display), ?reason, "a replica refused a request");
         attempts.on_refusal(replica, reason);
 
-        // A missing quorum earns no penalty, because during a partition this replica may be the only one that
-        // we can reach.
+        // A refusal by the service earns no penalty, because all replicas run the same service. Neither does
+        // a missing quorum, because during a partition this replica may be the only one that we can reach.
         if !reason.is_from_service() && reason != Refusal::NoQuorum {
             cx.replicas.penalise(replica);
         }
 
         if attempts.lacks_dependencies() {
+            // Only new statuses can show whether any replica can get the dependencies.
             cx.replicas.request_dependency_check();
-            return false;
-        }
-        if is_abandoned && attempts.is_refused_permanently() {
+        } else if is_abandoned && attempts.is_refused_permanently() {
+            // The update would block all later requests forever.
             self.retract(cx, id);
-            return false;
-        }
-        if reason == Refusal::NoQuorum && !attempts.may_be_recorded() {
+        } else if reason == Refusal::NoQuorum && !attempts.may_be_recorded() {
+            // So far the update is certain to have no effect. A copy to a silent member would spoil that.
             attempts.await_quorum(cx.search_quorum());
-            return false;
-        }
-
-        may_retry_immediately(cx, attempts)
-    }
-
-    /// Handles the news that `member` reaches a quorum. Sends it the updates that others have refused for
-    /// lack of a quorum, provided that its `replica_ts` covers their dependencies.
-    pub(super) fn on_quorum(
-        &mut self,
-        cx: &mut SessionParts<'_>,
-        member: Contact,
-        replica_ts: &Timestamp,
-    ) {
-        let refused =
-            self.attempts.with_failures().filter(|(_, attempts)| attempts.awaits_quorum_at(member));
-
-        for number in refused.map(|(number, _)| *number).collect::<Vec<_>>() {
-            if replica_ts.covers(&self.state.in_flight[&number].prev)
-                && let Some(attempts) = self.attempts.get_mut(number)
-            {
-                for isolated in attempts.receivers() {
-                    cx.replicas.penalise(isolated);
-                }
-                attempts.start_round(cx.now, cx.setup.retry_after);
-                transmit(cx, attempts, member);
-            }
+        } else if may_retry_immediately(cx, attempts) {
+            // The protocol decides which refusals are worth an immediate retry.
+            self.deliver(cx, replica, Message::Refused { id, reason });
         }
     }
 
-    pub fn on_unreadable_reply(&mut self, id: RequestId, problem: DataError) {
-        if let Some(attempts) = self.attempts_mut(id) {
-            attempts.on_unreadable_reply(problem);
+    /// Moves an update to the current period of the session, and returns its attempts. Returns `None` if it
+    /// cannot be moved safely, or is in that period already.
+    fn renew(&mut self, cx: &SessionParts<'_>, number: u64) -> Option<&mut Attempts> {
+        let period = self.state.label.period;
+        let attempts = self.attempts.get_mut(number)?;
+        if !attempts.may_renew(period) {
+            return None;
         }
+
+        let message = self.front_end.renew(&mut self.state, number)?;
+        attempts.renew(encode(cx, self.front_end.id, &self.state.ts, &message), period);
+        Some(attempts)
     }
 
-    pub fn on_oversized_reply(&mut self, id: RequestId, bytes: u64) {
-        if let Some(attempts) = self.attempts_mut(id) {
-            attempts.on_oversized_reply(bytes);
-        }
-    }
+    // ---- news about replicas ----
 
     /// Sends all requests in flight to the new address of a replica, in addition to their earlier receivers.
     pub fn on_new_address(&mut self, cx: &mut SessionParts<'_>, replica: Contact) {
@@ -587,66 +684,84 @@ impl Dispatcher {
         }
 
         let is_member = cx.replicas.directory().is_member(replica);
-        for number in self.attempts.keys().copied().collect::<Vec<_>>() {
-            if (is_member || self.is_query(number))
-                && let Some(attempts) = self.attempts.get_mut(number)
-            {
-                send_or_hold(cx, attempts, replica);
+        for number in self.attempts.numbers() {
+            let can_serve = is_member || self.is_query(number);
+            if can_serve && let Some(attempts) = self.attempts.get_mut(number) {
+                send_or_defer(cx, attempts, replica);
             }
         }
     }
 
     /// Retries the requests whose receivers have left, without waiting for their timeout.
     pub fn on_members_changed(&mut self, cx: &mut SessionParts<'_>) {
-        for number in self.attempts.keys().copied().collect::<Vec<_>>() {
+        for number in self.attempts.numbers() {
             let is_query = self.is_query(number);
-            let is_useful = |replica| {
-                cx.replicas.is_on_route(replica)
-                    && (is_query || cx.replicas.directory().is_member(replica))
-            };
-            // Always retry a query that is bound to one replica, because `on_message` may have dropped its
-            // answer.
-            let is_bound = is_query && cx.replicas.route() != Route::Fastest;
+            let Some(attempts) = self.attempts.get_mut(number) else { continue };
 
-            let attempts = self.attempts.get_mut(number);
-            if attempts.is_some_and(|sent| sent.end_useless_round(|to| !is_bound && is_useful(to)))
-            {
+            let must_retry = if !is_query {
+                attempts.end_useless_round(|replica| {
+                    cx.replicas.is_on_route(replica) && cx.replicas.directory().is_member(replica)
+                })
+            } else if cx.replicas.route() == Route::Fastest {
+                attempts.end_useless_round(|replica| cx.replicas.is_on_route(replica))
+            } else {
+                // Do not wait for the replica to which a query is bound, because `on_message` may have
+                // dropped its answer.
+                attempts.end_useless_round(|_| false)
+            };
+            if must_retry {
                 self.step(cx, Input::Timer(Timer::Retry { number }));
             }
         }
     }
 
-    /// Sends the requests that [`send_or_hold`] has held back, or marks them as refused if their tokens were
+    /// Sends the requests that [`send_or_defer`] has deferred, or marks them as refused if their tokens were
     /// rejected. `fastest` is the replica whose reply has ended the wait.
-    pub fn release_held(&mut self, cx: &mut SessionParts<'_>, fastest: Contact) {
+    pub fn send_deferred(&mut self, cx: &mut SessionParts<'_>, fastest: Contact) {
         let may_switch = cx.replicas.may_choose();
         let is_in_use = cx.replicas.directory().is_in_use(fastest);
         let takes_updates = cx.replicas.directory().takes_updates(fastest);
 
         for number in self.attempts.unsent() {
-            let Some(held) = self.attempts.get_mut(number) else { continue };
-            held.set_refutation(cx.verifier.refutation());
+            let is_query = self.is_query(number);
+            let Some(attempts) = self.attempts.get_mut(number) else { continue };
 
-            // An update waits for the nearest replica that can take it.
-            let is_unable =
-                may_switch && !(takes_updates || is_in_use && is_query(&self.state, number));
-            if !cx.verifier.is_verified() || is_unable || cx.replicas.is_route_unsure() {
+            attempts.set_refutation(cx.verifier.refutation());
+            if !cx.verifier.is_verified() || cx.replicas.is_route_unsure() {
                 continue;
             }
 
-            let mut selected = held.release(cx.now + cx.setup.retry_after);
+            // An update waits for the nearest replica that can take it.
+            let can_serve = takes_updates || (is_query && is_in_use);
+            if may_switch && !can_serve {
+                continue;
+            }
+
+            let mut selected = attempts.take_deferred();
             if may_switch && !selected.contains(&fastest) {
+                // Replace a receiver instead of adding one, so that the number of copies stays the same.
                 selected.pop();
                 selected.push(fastest);
             }
+
+            // The time spent waiting for the status must not count against the receivers.
+            attempts.restart_timer(cx.now + cx.setup.retry_after);
             for replica in selected {
-                transmit(cx, held, replica);
+                transmit(cx, attempts, replica);
             }
         }
     }
 
     // ---- the protocol's effects ----
 
+    /// Passes the message of a replica to the protocol.
+    fn deliver(&mut self, cx: &mut SessionParts<'_>, replica: Contact, message: Message) {
+        // The protocol only checks that the sender is a replica, so any id will do if we know none.
+        let sender = cx.replicas.directory().id_of(replica).unwrap_or(ReplicaId::READ_REPLICA);
+        self.step(cx, Input::Message(Sender::Replica(sender), message));
+    }
+
+    /// Runs the protocol's handler, and returns its effects without carrying them out.
     fn handle(&mut self, input: Input) -> Effects {
         #[cfg(feature = "seeded-bugs")]
         if let Some(steps) = crate::seeded_bugs::steps() {
@@ -661,7 +776,7 @@ impl Dispatcher {
     fn step(&mut self, cx: &mut SessionParts<'_>, input: Input) {
         let fx = self.handle(input);
 
-        let mut receivers = Vec::new();
+        let mut receivers = BTreeMap::new();
         for (to, message) in fx.sends {
             self.send(cx, to, &message, &mut receivers);
         }
@@ -686,13 +801,14 @@ impl Dispatcher {
     }
 
     /// Sends a message to the destination that the protocol names, or to the fastest replica. `receivers`
-    /// lists the replicas that got a copy in this step, each with the number of the request.
+    /// lists, by request number, the replicas that were selected in this step, so that each copy of an update
+    /// goes to a different one.
     fn send(
         &mut self,
         cx: &mut SessionParts<'_>,
         to: Destination,
         message: &Message,
-        receivers: &mut Vec<(u64, Contact)>,
+        receivers: &mut BTreeMap<u64, Vec<Contact>>,
     ) {
         let (id, period) = match message {
             Message::Update(update) => (update.id, Some(update.period)),
@@ -701,67 +817,89 @@ impl Dispatcher {
         };
 
         let number = id.serial.number;
-        let attempts = self.attempts.get_or_insert_with(number, || {
-            // This is the first copy, so the request has just left the protocol's outbox. Record its owner.
-            let mut check = CheckState::Off;
-            if self.unsent.len() > self.state.outbox.len()
-                && let Some((owner, wanted)) = self.unsent.pop_front()
-            {
-                trace!(%id, operation = owner.0, "an operation started its request");
-                self.owners.insert(number, owner);
-                check = wanted;
-            }
+        if !self.attempts.contains_key(&number) {
+            self.start_request(cx, id, period, message);
+        }
+        let attempts = self.attempts.get_mut(number).expect("the request has been started");
 
-            let bytes = encode(cx, self.front_end.id, &self.state.ts, message);
-            let check_after = cx.setup.retry_after.min(cx.setup.give_up_after / 2);
-            let attempts =
-                Attempts::new(id, bytes, period, cx.now, cx.now + check_after).with_check(check);
-            if id.same_key().is_some() { attempts.with_key() } else { attempts }
-        });
-
-        let mut excluded = receivers_of(number, receivers);
+        let selected = receivers.entry(number).or_default();
+        let mut excluded = selected.clone();
         if attempts.lacks_dependencies()
             && let Message::Update(update) = message
         {
             // Retry only at replicas that answer and can get the dependencies. A copy to a silent one would
             // only make the outcome unknown.
-            let is_useless = |replica: &Contact| {
-                cx.replicas.status(*replica).is_none_or(|status| status.cannot_get(&update.prev))
-            };
-            excluded.extend(cx.replicas.directory().in_use().filter(is_useless));
+            for replica in cx.replicas.directory().in_use() {
+                let status = cx.replicas.status(replica);
+                if status.is_none_or(|status| status.cannot_get(&update.prev)) {
+                    excluded.push(replica);
+                }
+            }
             cx.replicas.request_dependency_check();
         }
 
         if let Some(replica) = cx.replicas.select(to, &excluded) {
-            receivers.push((number, replica));
-            send_or_hold(cx, attempts, replica);
+            selected.push(replica);
+            send_or_defer(cx, attempts, replica);
         }
+    }
+
+    /// Records the owner and the retry state of a request that has just left the protocol's outbox.
+    fn start_request(
+        &mut self,
+        cx: &SessionParts<'_>,
+        id: RequestId,
+        period: Option<Period>,
+        message: &Message,
+    ) {
+        let number = id.serial.number;
+
+        // A seeded bug can retry a request under a new number, which must not take the owner of a queued one.
+        let has_left_outbox = self.unsent.len() > self.state.outbox.len();
+        let mut check = CheckState::Off;
+        if has_left_outbox && let Some(unsent) = self.unsent.pop_front() {
+            trace!(%id, operation = unsent.owner.0, "an operation started its request");
+            self.owners.insert(number, unsent.owner);
+            check = unsent.check;
+        }
+
+        // Check the dependencies well before the caller gives up, so that its error can name missing ones.
+        let dependency_check_at = cx.now + cx.setup.retry_after.min(cx.setup.give_up_after / 2);
+        let bytes = encode(cx, self.front_end.id, &self.state.ts, message);
+        let mut attempts =
+            Attempts::new(id, bytes, period, cx.now, dependency_check_at).with_check(check);
+        if id.same_key().is_some() {
+            attempts = attempts.with_key();
+        }
+        self.attempts.insert(number, attempts);
     }
 
     /// Turns an event of the protocol into the result of the operation that waits for it, if any.
     fn complete(&mut self, event: Event) {
-        let (request, result) = match event {
+        let (id, result) = match event {
             Event::Acknowledged { id, ts, decided } => {
-                match decided.as_ref().and_then(reason_to_decline) {
-                    Some(reason) => (id, Err(ClientError::Declined(reason))),
-                    None => {
-                        (id, Ok(Output::Acknowledged(Acknowledged { id, ts, outcome: decided })))
-                    }
-                }
+                let result = match decided.as_ref().and_then(reason_to_decline) {
+                    Some(reason) => Err(ClientError::Declined(reason)),
+                    None => Ok(Output::Acknowledged(Acknowledged { id, ts, outcome: decided })),
+                };
+                (id, result)
             }
             Event::Answered { id, answer, ts } => (id, Ok(Output::Answer { id, answer, ts })),
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => return,
         };
 
-        if let Some(id) = self.owners.remove(&request.serial.number) {
-            self.completions.push_back(Completion::new(id, result));
+        if let Some(owner) = self.owners.remove(&id.serial.number) {
+            self.completions.push_back(Completion::new(owner, result));
         }
     }
+
+    // ---- looking up requests ----
 
     /// Returns the number of a request, or `None` if it is from another client or an earlier incarnation,
     /// which may have used the same numbers.
     fn number(&self, id: RequestId) -> Option<u64> {
-        Some(id.serial.number).filter(|number| self.id(*number) == id)
+        let number = id.serial.number;
+        if self.id(number) == id { Some(number) } else { None }
     }
 
     /// Returns the number of the request in flight for which this operation waits.
@@ -773,8 +911,14 @@ impl Dispatcher {
         self.attempts.get_mut(self.number(id)?)
     }
 
+    /// Returns whether no operation waits for the request with this number.
+    fn is_abandoned(&self, number: u64) -> bool {
+        !self.owners.contains_key(&number)
+    }
+
     fn is_query(&self, number: u64) -> bool {
-        is_query(&self.state, number)
+        let Some(sent) = self.state.in_flight.get(&number) else { return false };
+        matches!(sent.request, Request::Query(_))
     }
 
     fn is_ordered(&self, number: u64) -> bool {
@@ -786,6 +930,17 @@ impl Dispatcher {
 pub(super) fn is_ordered(request: &Request) -> bool {
     let (Request::Update(op) | Request::Independent(op)) = request else { return false };
     ErasedService::order(op) != Order::Causal
+}
+
+/// Returns whether a request should fail now instead of at its deadline.
+fn is_hopeless(cx: &SessionParts<'_>, attempts: &Attempts) -> bool {
+    if attempts.is_hopeless(cx.replicas.directory()) || attempts.has_found_no_quorum(cx.now) {
+        return true;
+    }
+
+    // A session that is bound to one replica has no other to try. But missing dependencies may still arrive.
+    let is_bound = cx.replicas.route() != Route::Fastest;
+    is_bound && attempts.refusals() > 0 && !attempts.lacks_dependencies()
 }
 
 /// Returns whether a refused request may go to the next replica without waiting for its timer. This is
@@ -802,37 +957,30 @@ fn encode(cx: &SessionParts<'_>, client: ClientId, seen: &Timestamp, message: &M
     codec.encode_message(Sender::FrontEnd(client), message).unwrap_or_default()
 }
 
-/// Sends a request to a replica, unless the session needs a status first: to verify its tokens, to find the
-/// right replica, or to learn the current period.
-fn send_or_hold(cx: &mut SessionParts<'_>, attempts: &mut Attempts, replica: Contact) {
+/// Sends a request to a replica, or defers its first copy if the session needs a status first: to verify its
+/// tokens, to find the right replica, or to learn the current period. [`Dispatcher::send_deferred`] sends it
+/// later.
+fn send_or_defer(cx: &mut SessionParts<'_>, attempts: &mut Attempts, replica: Contact) {
     let may_have_expired = attempts.is_renewable()
         && cx.verifier.heard_at().is_some_and(|at| cx.now >= at + PERIOD_TRUSTED_FOR);
-    let must_wait = !cx.verifier.is_verified()
+    let needs_status = !cx.verifier.is_verified()
         || cx.replicas.is_searching_nearest()
         || cx.replicas.is_route_unsure()
         || may_have_expired;
 
-    if must_wait && attempts.is_unsent() && cx.replicas.address(replica).is_some() {
-        attempts.hold_for(replica);
+    if needs_status && attempts.is_unsent() && cx.replicas.address(replica).is_some() {
+        attempts.defer(replica);
         // Each status reply carries the secret that verifies session tokens.
-        return cx.replicas.request_all_statuses();
+        cx.replicas.request_all_statuses();
+    } else {
+        transmit(cx, attempts, replica);
     }
-    transmit(cx, attempts, replica);
 }
 
+/// Queues a copy of a request for a replica. Does nothing if the replica's address is unknown.
 fn transmit(cx: &mut SessionParts<'_>, attempts: &mut Attempts, replica: Contact) {
-    if let Some(to) = cx.replicas.address(replica) {
-        let bytes =
-            attempts.send(cx.now, replica, to, cx.replicas.directory().is_read_replica(replica));
-        cx.outbox.push_back(Transmit { to, bytes });
-    }
-}
-
-fn receivers_of(number: u64, receivers: &[(u64, Contact)]) -> Vec<Contact> {
-    let copies = receivers.iter().filter(|(request, _)| *request == number);
-    copies.map(|(_, replica)| *replica).collect()
-}
-
-fn is_query(state: &FrontEndState, number: u64) -> bool {
-    state.in_flight.get(&number).is_some_and(|sent| matches!(sent.request, Request::Query(_)))
+    let Some(to) = cx.replicas.address(replica) else { return };
+    let is_read_replica = cx.replicas.directory().is_read_replica(replica);
+    let bytes = attempts.send(cx.now, replica, to, is_read_replica);
+    cx.outbox.push_back(Transmit { to, bytes });
 }

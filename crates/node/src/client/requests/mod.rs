@@ -1,29 +1,34 @@
-//! Takes each operation of a session from its submission to its result.
+//! Takes each operation of a session from its submission to its result. This file enforces the order and the
+//! deadlines, and leaves sending and retrying to `dispatcher.rs`.
 //!
-//! An operation waits in a queue until the earlier ones have begun. It may then *catch up*, which adds a
-//! replica's applied updates to the session's dependencies (`catch_up.rs`). Finally, it hands its request to
-//! `dispatcher.rs`, which sends and retries it. `attempts.rs` has the retry timer and the backoff of one
-//! request, and `attempts_table.rs` indexes these timers. This file enforces the order and the deadlines.
+//! An open operation passes through up to three places:
 //!
-//! A *keyed* update has an idempotency key. A *checked* update skips the catch-up (`checked_updates.rs`). An
-//! *ordered* update goes through consensus, and a *fence* is an ordered update without effect, which a fresh
-//! read sends first. An update is *abandoned* if its caller has given up while it may still take effect.
+//! 1. **The queue,** until the earlier operations have left it. The first one may *catch up*, which adds a
+//!    replica's applied updates to the session's dependencies (`catch_up.rs`), or may only ask for statuses
+//!    (`status_round.rs`).
+//! 2. **The held requests,** in a shared session, while too many requests are in flight or while an earlier
+//!    update is abandoned. An update is *abandoned* if its caller has given up while it may still take effect.
+//! 3. **The dispatcher,** until a reply arrives. `attempts.rs` has the retry timer and the backoff of one
+//!    request, and `attempts_table.rs` indexes these timers.
+//!
+//! A *keyed* update has an idempotency key. A *checked* update skips the catch-up (`checked_updates.rs`). A
+//! *persistent* update has no deadline. An *ordered* update goes through consensus, and a *fence* is an
+//! ordered update without effect, which a fresh read sends first. A *flush* waits for the abandoned updates.
 
 mod attempts;
 mod attempts_table;
 mod catch_up;
 mod checked_updates;
 mod dispatcher;
+mod status_round;
 
-use crate::protocol::{
-    ErasedOp, ErasedQuery, ErasedService, ServiceVTable, check_request, validate,
-};
 pub use catch_up::Scope;
 
 use self::{
-    catch_up::{CatchUp, StatusRound},
+    catch_up::{CatchUp, CaughtUp},
     checked_updates::RecentReplica,
     dispatcher::{Dispatcher, is_ordered},
+    status_round::StatusRound,
 };
 use crate::{
     client::{
@@ -31,7 +36,10 @@ use crate::{
         Output, Replicas, Route, SessionKind, SessionParts, TIMEOUT_ROUND_TRIPS, TokenReuse,
         TokenVerifier,
     },
-    protocol::{Message, Request},
+    protocol::{
+        ErasedOp, ErasedQuery, ErasedService, Message, Request, ServiceVTable, check_request,
+        validate,
+    },
     wire::{Claim, Codec, SessionError, SessionToken, Status, TokenTime},
 };
 use chinwag_proto::{
@@ -50,19 +58,24 @@ use tracing::{debug, trace};
 /// The open operations of a session, apart from those that wait for a notification.
 pub(super) struct Requests {
     dispatcher: Dispatcher,
-    /// All operations without a result.
+    /// All operations without a result. Each is in `queue`, `held`, `held_ordered` or the dispatcher. Only a
+    /// flush can be in two places, because it stays in the queue while it waits in the dispatcher.
     open: BTreeMap<OperationId, OpenOperation>,
     /// The deadlines in `open`, in the order of time.
-    deadlines: BTreeSet<(Duration, OperationId)>,
-    /// The operations that have not handed a request to the dispatcher. Only the first one runs.
-    queue: VecDeque<(OperationId, Task)>,
-    /// The requests that have left the queue, and wait for an update with an unknown outcome, or because too
-    /// many are in flight.
+    deadlines: BTreeSet<Deadline>,
+    /// The operations that have not handed a request to the dispatcher, by their identifiers. Only the first
+    /// one runs.
+    queue: VecDeque<Queued>,
+    /// The queries and causal updates that have left the queue, but that the dispatcher cannot take yet.
     held: BTreeMap<OperationId, Request>,
-    /// The ordered updates that wait for the same reasons. Other requests may overtake them.
+    /// The ordered updates that the dispatcher cannot take yet. They are separate because they can wait for a
+    /// quorum, and other requests must then overtake them.
     held_ordered: BTreeMap<OperationId, Request>,
     /// `Some` while ordered updates wait for one with an unknown outcome.
     quorum_search: Option<QuorumSearch>,
+    /// The results that the caller has not taken yet.
+    completions: VecDeque<Completion>,
+
     /// The catch-up of the first operation in the queue.
     catch_up: Option<CatchUp>,
     /// The last operation that was submitted before the latest catch-up began. All operations up to this one
@@ -74,6 +87,7 @@ pub(super) struct Requests {
     has_ever_caught_up: bool,
     /// The replica to which checked updates can go.
     recent: Option<RecentReplica>,
+
     /// The identifier of the session's next request, saved while a keyed update uses the identifier of its
     /// key.
     own_id: Option<RequestId>,
@@ -81,7 +95,7 @@ pub(super) struct Requests {
     token_period: Period,
     /// The latest time in these tokens.
     token_time: TokenTime,
-    completions: VecDeque<Completion>,
+
     /// The number of restarts, which only a seeded bug needs.
     #[cfg(feature = "seeded-bugs")]
     restart_count: u64,
@@ -99,34 +113,66 @@ struct OpenOperation {
     check: CheckState,
 }
 
+/// The time at which an open operation fails.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Deadline {
+    at: Duration,
+    id: OperationId,
+}
+
 /// A round of status requests that finds out whether any member could accept the held ordered updates.
 struct QuorumSearch {
     ends_at: Duration,
-    /// Whether one of the members that have answered has a quorum. `None` before the first answer.
-    is_found: Option<bool>,
+    /// Whether any member has answered.
+    has_answer: bool,
+    /// Whether one of the members that have answered reaches a quorum.
+    has_quorum: bool,
 }
 
 /// The kinds of operations that differ in how they time out or report their result.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Plain,
+    /// An update that the session retries until it has a result, however long that takes.
     Persistent,
+    /// The preparation of a fresh read, which reports only whether it has succeeded.
     Fence,
+    /// A wait for all abandoned updates.
     Flush,
     /// A round of status requests, which extends its deadline for network latency by itself.
     Status,
 }
 
+/// An operation in the queue.
+struct Queued {
+    id: OperationId,
+    task: Task,
+}
+
 /// The next step of an operation in the queue.
 enum Task {
+    /// Catch up if necessary, and hand the request to the dispatcher.
     Send(Request),
-    CatchUp(Option<Order>, Scope),
+    /// Catch up for an update of this order, or for a query if it is `None`.
+    CatchUp { order: Option<Order>, scope: Scope },
+    /// Catch up with the whole cluster, and then send a fence.
     Synchronize,
+    /// Wait for the abandoned updates.
     Flush,
+    /// Collect the statuses of replicas.
     Status(StatusRound),
 }
 
+/// How far the first operation in the queue has got.
+enum Progress {
+    /// The operation has ended, or has handed on its request.
+    LeftQueue,
+    /// The operation continues with this task after the next input.
+    Waits(Task),
+}
+
 impl Requests {
+    /// Creates the requests of a session that has seen `seen`.
     pub fn new(setup: &ClientSetup, seen: Timestamp) -> Self {
         Self {
             #[cfg(feature = "seeded-bugs")]
@@ -150,6 +196,7 @@ impl Requests {
         }
     }
 
+    /// Returns the dispatcher, which has the protocol's state of the session.
     pub fn dispatcher(&self) -> &Dispatcher {
         &self.dispatcher
     }
@@ -164,6 +211,7 @@ impl Requests {
         self.open.len()
     }
 
+    /// Returns the number of requests that wait until the dispatcher can take them.
     pub fn held_count(&self) -> usize {
         self.held.len() + self.held_ordered.len()
     }
@@ -183,17 +231,11 @@ impl Requests {
         self.recent = None;
     }
 
-    /// Returns whether an update would have to catch up first.
+    /// Returns whether an update would have to catch up with the nearby members first. Only the first one of
+    /// a session that has seen nothing does.
     pub fn needs_catch_up(&self, setup: &ClientSetup) -> bool {
-        setup.builds_on_latest && self.seen().weight() == 0 && !self.dispatcher.has_update()
-    }
-
-    /// Returns whether a query would have to catch up first. It does not if the caller has passed a token or
-    /// chosen a replica, because that already determines what the answer must reflect.
-    fn query_needs_catch_up(&self, cx: &SessionParts<'_>) -> bool {
-        let is_unconstrained =
-            cx.setup.kind == SessionKind::Own && cx.replicas.route() == Route::Fastest;
-        is_unconstrained && !self.has_ever_caught_up && self.needs_catch_up(cx.setup)
+        let has_seen_nothing = self.seen().weight() == 0;
+        setup.builds_on_latest && has_seen_nothing && !self.dispatcher.has_update()
     }
 
     /// Returns what another session of this process needs to continue from this one.
@@ -219,25 +261,57 @@ impl Requests {
         verifier.admit(&claims, self.seen())?;
 
         self.dispatcher.observe(&Claim::merged(&claims, self.seen().len()));
-        self.token_period = claims.iter().map(Claim::period).fold(self.token_period, Period::max);
-        self.token_time = claims.iter().map(Claim::time).fold(self.token_time, TokenTime::max);
+        for claim in &claims {
+            self.token_period = self.token_period.max(claim.period());
+            self.token_time = self.token_time.max(claim.time());
+        }
         Ok(())
     }
 
+    /// Returns the latest time in the tokens that were merged since the last restart.
     pub fn token_time(&self) -> TokenTime {
         self.token_time
     }
 
+    /// Checks the invariants that hold after [`Requests::advance`].
+    pub fn assert_invariants(&self) {
+        let is_flushing = matches!(self.queue.front(), Some(Queued { task: Task::Flush, .. }));
+        let places = self.queue.len() + self.held_count() + self.dispatcher.awaited_count();
+        assert_eq!(
+            places,
+            self.open.len() + usize::from(is_flushing),
+            "an operation would never end, or would end twice"
+        );
+
+        assert!(self.deadlines.len() <= self.open.len(), "a deadline has outlived its operation");
+        assert!(
+            self.catch_up.is_none() || !self.queue.is_empty(),
+            "a catch-up has outlived its operation"
+        );
+        assert!(
+            self.own_id.is_none() || self.open.len() == 1,
+            "another operation would use the identifier of an idempotency key"
+        );
+        assert!(
+            self.dispatcher.is_shared() || self.held_count() == 0,
+            "only a shared session holds requests back"
+        );
+
+        self.dispatcher.assert_invariants();
+    }
+
     // ---- submission ----
 
-    /// Checks that the replicas can process an operation.
+    /// Checks that the replicas can process an update.
     pub fn check_op(codec: Codec, op: &ErasedOp) -> Result<(), ClientError> {
         validate(op).map_err(ClientError::Invalid)?;
+
         // An immediate update waits for all members. Without a fence to replace it, one absent member would
         // block all later updates.
         if ErasedService::order(op) == Order::Immediate && ordered_fence(codec.service).is_none() {
             return Err(ClientError::NoFence);
         }
+
         check_request(codec.service, op).map_err(ClientError::UnencodableRequest)?;
         codec.admit(op).map_err(ClientError::TooLarge)
     }
@@ -262,18 +336,18 @@ impl Requests {
 
         // The callers of a shared session are independent, so a query need not wait for another caller's
         // catch-up.
-        if self.dispatcher.is_shared()
-            && self.catch_up.is_some()
-            && matches!(request, Request::Query(_))
-            && !self.query_needs_catch_up(cx)
-        {
+        let is_independent_query =
+            self.dispatcher.is_shared() && matches!(request, Request::Query(_));
+        if is_independent_query && self.catch_up.is_some() && !self.query_needs_catch_up(cx) {
             self.register(cx, id, Kind::Plain, Some(cx.deadline()));
             self.submit_or_hold(cx, id, request);
             return Ok(());
         }
+
         self.enqueue(cx, id, Task::Send(request), Kind::Plain, Some(cx.deadline()))
     }
 
+    /// Queues an update without a deadline.
     pub fn submit_persistent(
         &mut self,
         cx: &SessionParts<'_>,
@@ -296,18 +370,19 @@ impl Requests {
         op: ErasedOp,
         reuse: TokenReuse,
     ) -> Result<(), ClientError> {
+        // The dispatcher is about to change its identity, and would then ignore replies to other requests.
         if !self.open.is_empty() || !self.dispatcher.is_empty() {
             return Err(ClientError::EarlierUpdatePending);
         }
         Self::check_op(cx.setup.codec, &op)?;
 
-        let own_id = self.next_id();
         let time_ms = self.token_time.ms.saturating_add(reuse.age_ms.into());
         let version = key.version.unwrap_or(cx.setup.codec.service.version);
         let keyed_id = key.identifier(self.seen(), self.token_period, time_ms, version);
 
+        // `end_keyed` returns to the session's own identifier.
+        self.own_id = Some(self.next_id());
         self.dispatcher.restart(keyed_id, self.seen().clone());
-        self.own_id = Some(own_id);
         self.register(cx, id, Kind::Plain, Some(cx.deadline()));
 
         let label = UpdateLabel { period: self.token_period, time_ms };
@@ -317,6 +392,7 @@ impl Requests {
         Ok(())
     }
 
+    /// Queues a catch-up for an update of this order, or for a query if it is `None`.
     pub fn submit_catch_up(
         &mut self,
         cx: &SessionParts<'_>,
@@ -324,9 +400,10 @@ impl Requests {
         order: Option<Order>,
         scope: Scope,
     ) -> Result<(), ClientError> {
-        self.enqueue(cx, id, Task::CatchUp(order, scope), Kind::Plain, Some(cx.deadline()))
+        self.enqueue(cx, id, Task::CatchUp { order, scope }, Kind::Plain, Some(cx.deadline()))
     }
 
+    /// Queues the preparation of a fresh read.
     pub fn submit_synchronize(
         &mut self,
         cx: &SessionParts<'_>,
@@ -335,6 +412,7 @@ impl Requests {
         self.enqueue(cx, id, Task::Synchronize, Kind::Fence, Some(cx.deadline()))
     }
 
+    /// Queues a wait for the abandoned updates.
     pub fn submit_flush(
         &mut self,
         cx: &SessionParts<'_>,
@@ -343,13 +421,16 @@ impl Requests {
         self.enqueue(cx, id, Task::Flush, Kind::Flush, Some(cx.deadline()))
     }
 
+    /// Queues a round of status requests to these replicas, or to all if it is `None`. The round ends after
+    /// `wait` with the statuses that have arrived.
     pub fn submit_status(
         &mut self,
         cx: &SessionParts<'_>,
         id: OperationId,
         replicas: Option<Vec<ReplicaId>>,
-        deadline: Duration,
+        wait: Duration,
     ) -> Result<(), ClientError> {
+        let deadline = cx.now.saturating_add(wait);
         let task = Task::Status(StatusRound::new(replicas, deadline));
         self.enqueue(cx, id, task, Kind::Status, Some(deadline))
     }
@@ -362,16 +443,37 @@ impl Requests {
         kind: Kind,
         deadline: Option<Duration>,
     ) -> Result<(), ClientError> {
+        // A keyed update has the dispatcher to itself.
         if self.own_id.is_some() {
             return Err(ClientError::EarlierUpdatePending);
         }
+        assert!(self.queue.back().is_none_or(|last| last.id < id), "the queue must stay sorted");
+
         self.register(cx, id, kind, deadline);
         trace!(client = ?self.dispatcher.client_id(), operation = id.0, "queued an operation");
-        self.queue.push_back((id, task));
+        self.queue.push_back(Queued { id, task });
         Ok(())
     }
 
-    /// Sets the kind and the deadline of an operation.
+    // ---- deadlines ----
+
+    /// Returns when to call [`Requests::advance`] and [`Dispatcher::on_timeout`], unless a reply comes first.
+    pub fn deadline(&self) -> Option<Duration> {
+        let status_round = match self.queue.front() {
+            Some(Queued { task: Task::Status(round), .. }) => round.deadline(),
+            _ => None,
+        };
+        let deadlines = [
+            self.deadlines.first().map(|deadline| deadline.at),
+            self.catch_up.as_ref().map(CatchUp::deadline),
+            self.dispatcher.deadline(),
+            self.quorum_search.as_ref().map(|search| search.ends_at),
+            status_round,
+        ];
+        deadlines.into_iter().flatten().min()
+    }
+
+    /// Sets the kind and the deadline of an operation, which may be open already.
     fn register(
         &mut self,
         cx: &SessionParts<'_>,
@@ -383,52 +485,43 @@ impl Requests {
         self.insert(id, OpenOperation { kind, deadline, awaits_allowance, check: CheckState::Off });
     }
 
+    /// Adds or replaces an open operation, and keeps `deadlines` in step.
     fn insert(&mut self, id: OperationId, open: OpenOperation) {
-        self.unregister(id);
+        self.remove(id);
+
         self.open.insert(id, open);
-        self.deadlines.extend(open.deadline.map(|deadline| (deadline, id)));
+        if let Some(at) = open.deadline {
+            self.deadlines.insert(Deadline { at, id });
+        }
+    }
+
+    /// Removes an open operation together with its deadline.
+    fn remove(&mut self, id: OperationId) -> Option<OpenOperation> {
+        let open = self.open.remove(&id)?;
+        if let Some(at) = open.deadline {
+            let was_indexed = self.deadlines.remove(&Deadline { at, id });
+            assert!(was_indexed, "an operation would never have timed out");
+        }
+        Some(open)
+    }
+
+    /// Returns the deadlines that have passed.
+    fn expired(&self, now: Duration) -> Vec<Deadline> {
+        self.deadlines.iter().take_while(|deadline| deadline.at <= now).copied().collect()
     }
 
     /// Extends each expired deadline by the allowance for network latency, at most once per operation.
     fn add_allowances(&mut self, cx: &SessionParts<'_>) {
-        let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
-        for (deadline, id) in expired.copied().collect::<Vec<_>>() {
-            let open @ OpenOperation { awaits_allowance: true, .. } = self.open[&id] else {
-                continue;
-            };
-            let deadline = Some(deadline + latency_allowance(cx.replicas));
-            self.insert(id, OpenOperation { deadline, awaits_allowance: false, ..open });
+        for Deadline { at, id } in self.expired(cx.now) {
+            let open = self.open[&id];
+            if open.awaits_allowance {
+                let deadline = Some(at + latency_allowance(cx.replicas));
+                self.insert(id, OpenOperation { deadline, awaits_allowance: false, ..open });
+            }
         }
-    }
-
-    fn unregister(&mut self, id: OperationId) -> Option<Kind> {
-        let OpenOperation { kind, deadline, .. } = self.open.remove(&id)?;
-        if let Some(deadline) = deadline {
-            self.deadlines.remove(&(deadline, id));
-        }
-        Some(kind)
     }
 
     // ---- progress ----
-
-    pub fn deadline(&self) -> Option<Duration> {
-        let status_round = match self.queue.front() {
-            Some((_, Task::Status(round))) => round.deadline(),
-            _ => None,
-        };
-        let deadlines = [
-            self.deadlines.first().map(|(deadline, _)| *deadline),
-            self.catch_up.as_ref().map(CatchUp::deadline),
-            self.dispatcher.deadline(),
-            self.quorum_search.as_ref().map(|search| search.ends_at),
-            status_round,
-        ];
-        deadlines.into_iter().flatten().min()
-    }
-
-    pub fn poll_completion(&mut self) -> Option<Completion> {
-        self.completions.pop_front()
-    }
 
     /// Collects results, runs the queue, and gives up the operations that cannot succeed any more.
     pub fn advance(&mut self, cx: &mut SessionParts<'_>) {
@@ -439,9 +532,10 @@ impl Requests {
             }
         }
 
+        // Giving up one operation can unblock others, so repeat until none fails.
         loop {
             self.release_held(cx);
-            while self.run_first(cx) {}
+            self.run_queue(cx);
             self.refuse_held_without_quorum(cx);
 
             self.add_allowances(cx);
@@ -467,32 +561,33 @@ impl Requests {
         message: Message,
         value_ts: Option<&Timestamp>,
     ) {
-        match message {
-            Message::Refused { id, reason: Refusal::Outdated } => {
-                // The update cannot be corrected without the timestamp, so we then ignore the refusal and let
-                // the timer retry.
-                if let Some(value_ts) = value_ts {
-                    self.dispatcher.on_outdated(cx, replica, id, value_ts);
-                }
-                return;
+        // The replica has found that a checked update lacks dependencies. We cannot correct the update
+        // without the timestamp, so we then ignore the refusal and let the timer retry.
+        if let Message::Refused { id, reason: Refusal::Outdated } = message {
+            if let Some(value_ts) = value_ts {
+                self.dispatcher.on_outdated(cx, replica, id, value_ts);
             }
-            Message::UpdateReply { id, ref ts, decided: None }
-            | Message::QueryReply { id, ref ts, .. }
-                if cx.setup.replaces_latest && self.dispatcher.awaits(id) =>
-            {
-                if let Some(value_ts) = value_ts {
-                    // If this leaves claims to verify, they must also cover the reply. The session's token
-                    // would otherwise have an unsigned part, and be rejected as forged.
-                    let mut learnt = value_ts.clone();
-                    learnt.merge(ts);
-                    cx.verifier.on_catch_up(&learnt, self.seen());
-                    self.dispatcher.observe(value_ts);
-                }
-                if let Some(recent) = &mut self.recent {
-                    recent.on_reply(cx.now, replica);
-                }
+            return;
+        }
+
+        // The reply to a query or a causal update serves as a catch-up, so that the next update can be a
+        // checked one.
+        if let Message::UpdateReply { id, ts, decided: None } | Message::QueryReply { id, ts, .. } =
+            &message
+            && cx.setup.replaces_latest
+            && self.dispatcher.awaits(*id)
+        {
+            if let Some(value_ts) = value_ts {
+                // If this leaves claims to verify, they must also cover the reply. The session's token
+                // would otherwise have an unsigned part, and be rejected as forged.
+                let mut learnt = value_ts.clone();
+                learnt.merge(ts);
+                cx.verifier.on_catch_up(&learnt, self.seen());
+                self.dispatcher.observe(value_ts);
             }
-            _ => {}
+            if let Some(recent) = &mut self.recent {
+                recent.on_reply(cx.now, replica);
+            }
         }
 
         self.dispatcher.on_message(cx, replica, message);
@@ -500,169 +595,146 @@ impl Requests {
 
     /// Passes a status to the updates that wait for a member with a quorum.
     pub fn on_status(&mut self, cx: &mut SessionParts<'_>, replica: Contact, status: &Status) {
-        if !cx.replicas.is_on_route(replica) || !cx.replicas.directory().takes_updates(replica) {
+        let may_get_updates =
+            cx.replicas.is_on_route(replica) && cx.replicas.directory().takes_updates(replica);
+        if !may_get_updates {
             return;
         }
 
         let has_quorum = cx.replicas.has_quorum(status);
         if let Some(search) = &mut self.quorum_search {
-            *search.is_found.get_or_insert(false) |= has_quorum;
+            search.has_answer = true;
+            search.has_quorum |= has_quorum;
         }
         if has_quorum {
             self.dispatcher.on_quorum(cx, replica, &status.replica_ts);
         }
     }
 
-    /// Fails the held ordered updates if no answering member reaches a quorum, because they would be refused
-    /// anyway.
-    ///
-    /// Otherwise, one update that got stuck when a partition began would make all later ones wait for their
-    /// full timeouts.
-    fn refuse_held_without_quorum(&mut self, cx: &mut SessionParts<'_>) {
-        let ended = self.quorum_search.take_if(|search| search.ends_at <= cx.now);
-        if ended.is_some_and(|search| search.is_found == Some(false)) {
-            for id in std::mem::take(&mut self.held_ordered).into_keys() {
-                self.complete(id, Err(ClientError::Refused(Refusal::NoQuorum)));
-            }
-        }
-
-        let first = self.held_ordered.values().next();
-        if !first.is_some_and(|request| self.dispatcher.must_hold_back(request)) {
-            self.quorum_search = None;
-        } else if self.quorum_search.is_none() {
-            self.quorum_search = Some(QuorumSearch { ends_at: cx.search_quorum(), is_found: None });
-        }
-    }
-
-    /// Runs the first operation in the queue. Returns false if it has to wait, or if there is none.
-    fn run_first(&mut self, cx: &mut SessionParts<'_>) -> bool {
-        let Some((id, task)) = self.queue.pop_front() else { return false };
-        match self.run(cx, id, task) {
-            Ok(None) => true,
-            Ok(Some(waiting)) => {
-                self.queue.push_front((id, waiting));
-                false
-            }
-            Err(error) => {
-                self.catch_up = None;
-                self.complete(id, Err(error));
-                true
+    /// Runs the operations in the queue, until one has to wait.
+    fn run_queue(&mut self, cx: &mut SessionParts<'_>) {
+        while let Some(Queued { id, task }) = self.queue.pop_front() {
+            match self.run(cx, id, task) {
+                Ok(Progress::LeftQueue) => {}
+                Ok(Progress::Waits(task)) => {
+                    self.queue.push_front(Queued { id, task });
+                    return;
+                }
+                Err(error) => {
+                    self.catch_up = None;
+                    self.complete(id, Err(error));
+                }
             }
         }
     }
 
-    /// Runs a task as far as possible. Returns it if it has to wait.
+    /// Runs the task of an operation as far as possible.
     fn run(
         &mut self,
         cx: &mut SessionParts<'_>,
         id: OperationId,
         task: Task,
-    ) -> Result<Option<Task>, ClientError> {
+    ) -> Result<Progress, ClientError> {
         match task {
-            Task::Send(request) => {
-                let is_prepared = match &request {
-                    Request::Update(op) | Request::Independent(op) => {
-                        self.prepare_update(cx, id, op)?
-                    }
-                    _ if self.catch_up.is_some() || self.query_needs_catch_up(cx) => {
-                        self.poll_catch_up(cx, None, Scope::Site)?
-                    }
-                    _ => true,
-                };
-                if !is_prepared {
-                    return Ok(Some(Task::Send(request)));
+            Task::Send(request) => self.run_send(cx, id, request),
+            Task::CatchUp { order, scope } => {
+                let has_caught_up = self.poll_catch_up(cx, order, scope)?;
+                if !has_caught_up {
+                    return Ok(Progress::Waits(task));
                 }
 
-                self.submit_or_hold(cx, id, request);
-            }
-            Task::CatchUp(order, scope) => {
-                if !self.poll_catch_up(cx, order, scope)? {
-                    return Ok(Some(task));
-                }
                 self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.verifier))));
+                Ok(Progress::LeftQueue)
             }
-            Task::Synchronize => {
-                let order =
-                    ordered_fence(cx.setup.codec.service).map(|op| ErasedService::order(&op));
-                let Some(applied) = self.find_latest(cx, order, Scope::Cluster)? else {
-                    return Ok(Some(task));
-                };
-
-                let fence = required_fence(cx.setup.codec.service, cx.replicas)?;
-                cx.verifier.on_catch_up(&applied, self.seen());
-                self.dispatcher.observe(&applied);
-
-                if let Some(fence) = fence {
-                    Self::check_op(cx.setup.codec, &fence)?;
-                    self.register(cx, id, Kind::Fence, Some(cx.deadline()));
-                    return self.run(cx, id, Task::Send(Request::Update(fence)));
-                }
-                self.complete(id, Ok(Output::Done));
-            }
+            Task::Synchronize => self.run_synchronize(cx, id),
             Task::Flush => {
                 if self.dispatcher.await_abandoned(id) {
-                    return Ok(Some(task));
+                    return Ok(Progress::Waits(task));
                 }
-                let result = self.dispatcher.take_expired().map_or(Ok(Output::Done), Err);
-                self.complete(id, result);
+
+                // An update that became too old to be retried has kept its unknown outcome.
+                match self.dispatcher.take_expired() {
+                    Some(error) => self.complete(id, Err(error)),
+                    None => self.complete(id, Ok(Output::Done)),
+                }
+                Ok(Progress::LeftQueue)
             }
             Task::Status(mut round) => {
-                if !round.poll(cx) {
+                let have_all_answered = round.poll(cx);
+                if !have_all_answered {
+                    // The end moves as the session measures the round trips.
                     self.register(cx, id, Kind::Status, Some(round.ends_at(cx.replicas)));
-                    return Ok(Some(Task::Status(round)));
+                    return Ok(Progress::Waits(Task::Status(round)));
                 }
+
                 self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
-            }
-        }
-        Ok(None)
-    }
-
-    /// Hands a request to the dispatcher, or holds it back until the dispatcher can take it.
-    fn submit_or_hold(&mut self, cx: &mut SessionParts<'_>, id: OperationId, request: Request) {
-        if self.dispatcher.can_take(&request) {
-            self.submit(cx, id, request);
-        } else if is_ordered(&request) {
-            self.held_ordered.insert(id, request);
-        } else {
-            self.held.insert(id, request);
-        }
-    }
-
-    /// Hands the held requests to the dispatcher in their order, as far as it can take them.
-    ///
-    /// A request fails if its reply would come too late. Under lasting overload, the oldest request has
-    /// always almost run out of time, so the replica would otherwise work only for callers that have given
-    /// up.
-    fn release_held(&mut self, cx: &mut SessionParts<'_>) {
-        loop {
-            let firsts = [self.held.first_entry(), self.held_ordered.first_entry()];
-            let can_take = |request: &Request| {
-                #[cfg(feature = "seeded-bugs")]
-                if crate::seeded_bugs::RuntimeSwitch::ReleasesHeldEarly.is_active() {
-                    return self.dispatcher.can_take(request) || self.dispatcher.is_awaited();
-                }
-                self.dispatcher.can_take(request)
-            };
-            let ready = firsts.into_iter().flatten().filter(|held| can_take(held.get()));
-            let Some(next) = ready.min_by_key(|held| *held.key()) else { return };
-            let (id, request) = next.remove_entry();
-
-            let reply_at = cx.now + cx.replicas.response_time() * 3 / 2;
-            if self.open[&id].deadline.is_some_and(|deadline| deadline < reply_at) {
-                self.complete(id, Err(ClientError::Refused(Refusal::Overloaded)));
-            } else {
-                self.submit(cx, id, request);
+                Ok(Progress::LeftQueue)
             }
         }
     }
 
-    fn submit(&mut self, cx: &mut SessionParts<'_>, id: OperationId, request: Request) {
-        // Statuses from before this request must not be used to explain its failure. But keep them while
-        // another request or a catch-up needs them.
-        if !self.dispatcher.is_awaited() && self.catch_up.is_none() {
-            cx.replicas.forget_statuses();
+    /// Hands on an update or a query, once it has caught up as far as it needs to.
+    fn run_send(
+        &mut self,
+        cx: &mut SessionParts<'_>,
+        id: OperationId,
+        request: Request,
+    ) -> Result<Progress, ClientError> {
+        let is_prepared = match &request {
+            Request::Update(op) | Request::Independent(op) => self.prepare_update(cx, id, op)?,
+            Request::Query(_) | Request::Tell { .. } => self.prepare_query(cx)?,
+        };
+        if !is_prepared {
+            return Ok(Progress::Waits(Task::Send(request)));
         }
-        self.dispatcher.submit(cx, id, request, self.open[&id].check);
+
+        self.submit_or_hold(cx, id, request);
+        Ok(Progress::LeftQueue)
+    }
+
+    /// Prepares a fresh read. The catch-up finds the causal updates of all reachable replicas, and the fence
+    /// follows every ordered update that was acknowledged before.
+    fn run_synchronize(
+        &mut self,
+        cx: &mut SessionParts<'_>,
+        id: OperationId,
+    ) -> Result<Progress, ClientError> {
+        let service = cx.setup.codec.service;
+        let order = ordered_fence(service).map(|fence| ErasedService::order(&fence));
+        let Some(applied) = self.find_latest(cx, order, Scope::Cluster)? else {
+            return Ok(Progress::Waits(Task::Synchronize));
+        };
+
+        let fence = required_fence(service, cx.replicas)?;
+        self.depend_on(cx, &applied);
+
+        let Some(fence) = fence else {
+            self.complete(id, Ok(Output::Done));
+            return Ok(Progress::LeftQueue);
+        };
+        Self::check_op(cx.setup.codec, &fence)?;
+
+        // The fence gets a full timeout of its own, however long the catch-up has taken.
+        self.register(cx, id, Kind::Fence, Some(cx.deadline()));
+        self.run_send(cx, id, Request::Update(fence))
+    }
+
+    // ---- catching up ----
+
+    /// Begins or continues the catch-up that a query needs, if any. Returns whether it can be sent.
+    fn prepare_query(&mut self, cx: &mut SessionParts<'_>) -> Result<bool, ClientError> {
+        if self.catch_up.is_none() && !self.query_needs_catch_up(cx) {
+            return Ok(true);
+        }
+        self.poll_catch_up(cx, None, Scope::Site)
+    }
+
+    /// Returns whether a query would have to catch up first. It does not if the caller has passed a token or
+    /// chosen a replica, because that already determines what the answer must reflect.
+    fn query_needs_catch_up(&self, cx: &SessionParts<'_>) -> bool {
+        let is_unconstrained =
+            cx.setup.kind == SessionKind::Own && cx.replicas.route() == Route::Fastest;
+        is_unconstrained && !self.has_ever_caught_up && self.needs_catch_up(cx.setup)
     }
 
     /// Begins or continues the catch-up that an update needs, if any. Returns whether it can be sent.
@@ -676,59 +748,74 @@ impl Requests {
         op: &ErasedOp,
     ) -> Result<bool, ClientError> {
         let order = ErasedService::order(op);
-        let shares_catch_up = self.has_caught_up && Some(id) <= self.catch_up_serves;
-        let replaces = cx.setup.replaces_latest && self.open[&id].kind != Kind::Fence;
-        #[cfg(feature = "seeded-bugs")]
-        let replaces = replaces && !crate::seeded_bugs::RuntimeSwitch::SkipsCatchUp.is_active();
+        let kind = self.open[&id].kind;
 
-        let needs_site =
-            self.catch_up.as_ref().map_or(self.needs_catch_up(cx.setup), CatchUp::has_site_scope);
+        // The first update of a session catches up with the whole site. Once that has begun, it continues
+        // even if the session sees something meanwhile.
+        let needs_site = match &self.catch_up {
+            Some(catch_up) => catch_up.has_site_scope(),
+            None => self.needs_catch_up(cx.setup),
+        };
         if needs_site {
             return self.poll_catch_up(cx, Some(order), Scope::Site);
         }
-        if !replaces || shares_catch_up {
+
+        // Later updates catch up only to replace their replica's values, and a fence replaces none.
+        let replaces_latest = cx.setup.replaces_latest && kind != Kind::Fence;
+        #[cfg(feature = "seeded-bugs")]
+        let replaces_latest =
+            replaces_latest && !crate::seeded_bugs::RuntimeSwitch::SkipsCatchUp.is_active();
+        if !replaces_latest {
+            return Ok(true);
+        }
+
+        // A catch-up that began after this update was submitted has found all that the update must replace.
+        if self.has_caught_up && self.catch_up_serves.is_some_and(|last| id <= last) {
             return Ok(true);
         }
 
         // If there is no receiver or a token was rejected, skip the catch-up and let the update fail in the
         // dispatcher. It then still consumes a request number, which the runtime's background sender expects
         // of each persistent update.
-        let has_failed =
-            cx.replicas.address_error().is_some() || cx.verifier.refutation().is_some();
-        if has_failed && self.open[&id].kind == Kind::Persistent {
+        let must_fail = cx.replicas.address_error().is_some() || cx.verifier.refutation().is_some();
+        if must_fail && kind == Kind::Persistent {
             self.catch_up = None;
             return Ok(true);
         }
 
+        // A busy session saves the round trip, and lets its replica check that it has missed no value.
         if self.catch_up.is_none()
             && may_be_checked(op)
-            && let Some(replica) =
-                self.recent.as_ref().and_then(|recent| recent.for_checked_update(cx))
+            && let Some(recent) = &self.recent
+            && let Some(replica) = recent.for_checked_update(cx)
         {
             cx.replicas.set_first_choice(Some(replica));
-            self.open.entry(id).and_modify(|open| open.check = CheckState::Wanted);
+            self.open.get_mut(&id).expect("a queued operation is open").check = CheckState::Wanted;
             return Ok(true);
         }
+
         self.poll_catch_up(cx, Some(order), Scope::Nearest)
     }
 
-    /// Begins or continues a catch-up. Returns whether the session has caught up.
+    /// Begins or continues a catch-up for an update of this order, or for a query if it is `None`. Returns
+    /// whether the session has caught up.
     fn poll_catch_up(
         &mut self,
         cx: &mut SessionParts<'_>,
         order: Option<Order>,
         scope: Scope,
     ) -> Result<bool, ClientError> {
-        if self.catch_up.is_none() {
-            self.catch_up_serves = self.open.last_key_value().map(|(id, _)| *id);
+        let is_beginning = self.catch_up.is_none();
+        if is_beginning {
+            self.catch_up_serves = self.open.keys().next_back().copied();
             self.has_caught_up = false;
         }
 
         let Some(applied) = self.find_latest(cx, order, scope)? else { return Ok(false) };
+
         // Updates cannot share the catch-up of a query, which may have used a lagging read replica.
         self.has_caught_up = order.is_some();
-        cx.verifier.on_catch_up(&applied, self.seen());
-        self.dispatcher.observe(&applied);
+        self.depend_on(cx, &applied);
         Ok(true)
     }
 
@@ -743,12 +830,14 @@ impl Requests {
         let seen = &self.dispatcher.state().ts;
         let catch_up =
             self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order, scope, seen.clone()));
-        let Some((replica, applied)) = catch_up.poll(cx)? else { return Ok(None) };
+        let Some(CaughtUp { replica, applied }) = catch_up.poll(cx)? else { return Ok(None) };
 
         let peer = cx.replicas.address(replica);
         trace!(client = ?self.dispatcher.client_id(), ?peer, ?scope, "caught up with a replica");
         self.catch_up = None;
         self.has_ever_caught_up = true;
+
+        // Only a replica that was selected for a causal update is known to suit the checked ones after it.
         if order == Some(Order::Causal) {
             self.recent = Some(RecentReplica::new(cx.now, replica));
         }
@@ -756,46 +845,144 @@ impl Requests {
         Ok(Some(applied))
     }
 
-    /// Returns the operations that have timed out, or can no longer succeed.
-    fn failed(&self, cx: &SessionParts<'_>) -> BTreeSet<OperationId> {
-        let mut failed: BTreeSet<_> = self.dispatcher.hopeless_operations(cx).collect();
-        if cx.replicas.address_error().is_some() {
-            // A status request is not bound to the route.
-            let is_status = |id| {
-                self.queue.iter().any(|(op, task)| *op == id && matches!(task, Task::Status(_)))
-            };
-            failed.extend(self.open.keys().filter(|id| !is_status(**id)));
+    /// Adds the updates that a catch-up has found to the session's dependencies.
+    fn depend_on(&mut self, cx: &mut SessionParts<'_>, applied: &Timestamp) {
+        cx.verifier.on_catch_up(applied, self.seen());
+        self.dispatcher.observe(applied);
+    }
+
+    // ---- held requests ----
+
+    /// Hands a request to the dispatcher, or holds it back until the dispatcher can take it.
+    fn submit_or_hold(&mut self, cx: &mut SessionParts<'_>, id: OperationId, request: Request) {
+        if self.dispatcher.can_take(&request) {
+            self.submit(cx, id, request);
+        } else if is_ordered(&request) {
+            self.held_ordered.insert(id, request);
+        } else {
+            self.held.insert(id, request);
+        }
+    }
+
+    /// Hands the held requests to the dispatcher in their order, as far as it can take them.
+    fn release_held(&mut self, cx: &mut SessionParts<'_>) {
+        while let Some(id) = self.next_to_release() {
+            let request = self.take_held(id).expect("the request is held");
+
+            // Under lasting overload, the oldest request has always almost run out of time. So we fail it if
+            // its reply would come too late, or the replica would work only for callers that have given up.
+            let reply_at = cx.now + cx.replicas.response_time() * 3 / 2;
+            let is_too_late = self.open[&id].deadline.is_some_and(|deadline| deadline < reply_at);
+            if is_too_late {
+                self.complete(id, Err(ClientError::Refused(Refusal::Overloaded)));
+            } else {
+                self.submit(cx, id, request);
+            }
+        }
+    }
+
+    /// Returns the oldest held request that the dispatcher can take now. All requests of one list wait for
+    /// the same reasons, so only the first of each matters.
+    fn next_to_release(&self) -> Option<OperationId> {
+        let mut ready = Vec::new();
+        for held in [&self.held, &self.held_ordered] {
+            let Some((&id, request)) = held.first_key_value() else { continue };
+
+            let can_take = self.dispatcher.can_take(request);
+            #[cfg(feature = "seeded-bugs")]
+            let can_take = can_take
+                || (crate::seeded_bugs::RuntimeSwitch::ReleasesHeldEarly.is_active()
+                    && self.dispatcher.is_awaited());
+            if can_take {
+                ready.push(id);
+            }
+        }
+        ready.into_iter().min()
+    }
+
+    fn take_held(&mut self, id: OperationId) -> Option<Request> {
+        self.held.remove(&id).or_else(|| self.held_ordered.remove(&id))
+    }
+
+    /// Fails the held ordered updates if no answering member reaches a quorum, because they would be refused
+    /// anyway.
+    ///
+    /// Otherwise, one update that got stuck when a partition began would make all later ones wait for their
+    /// full timeouts.
+    fn refuse_held_without_quorum(&mut self, cx: &mut SessionParts<'_>) {
+        if let Some(search) = &self.quorum_search
+            && search.ends_at <= cx.now
+        {
+            // Without any answer, we know nothing about the quorum.
+            let lacks_quorum = search.has_answer && !search.has_quorum;
+            self.quorum_search = None;
+
+            if lacks_quorum {
+                for id in std::mem::take(&mut self.held_ordered).into_keys() {
+                    self.complete(id, Err(ClientError::Refused(Refusal::NoQuorum)));
+                }
+            }
         }
 
-        failed.retain(|id| {
-            self.open[id].kind != Kind::Persistent || !self.dispatcher.must_retry(*id)
-        });
+        // Search again and again, as long as an ordered update waits for an abandoned one.
+        let first = self.held_ordered.values().next();
+        let needs_search = first.is_some_and(|request| self.dispatcher.must_hold_back(request));
+        if !needs_search {
+            self.quorum_search = None;
+        } else if self.quorum_search.is_none() {
+            let ends_at = cx.search_quorum();
+            self.quorum_search =
+                Some(QuorumSearch { ends_at, has_answer: false, has_quorum: false });
+        }
+    }
 
-        let expired = self.deadlines.iter().take_while(|(deadline, _)| *deadline <= cx.now);
-        failed.extend(expired.map(|(_, id)| *id));
-        failed
+    fn submit(&mut self, cx: &mut SessionParts<'_>, id: OperationId, request: Request) {
+        // Statuses from before this request must not be used to explain its failure. But keep them while
+        // another request or a catch-up needs them.
+        if !self.dispatcher.is_awaited() && self.catch_up.is_none() {
+            cx.replicas.forget_statuses();
+        }
+        self.dispatcher.submit(cx, id, request, self.open[&id].check);
     }
 
     // ---- results ----
 
+    /// Returns the next operation that has ended.
+    pub fn poll_completion(&mut self) -> Option<Completion> {
+        self.completions.pop_front()
+    }
+
+    /// Returns the results that no caller has received yet.
+    pub fn completions(&mut self) -> impl Iterator<Item = &mut Completion> {
+        self.completions.iter_mut()
+    }
+
     /// Ends an operation as if it had timed out. Does nothing if the operation has ended.
     pub fn give_up(&mut self, cx: &mut SessionParts<'_>, id: OperationId) {
-        if !self.open.contains_key(&id) {
-            return;
-        }
+        let Some(&OpenOperation { kind, .. }) = self.open.get(&id) else { return };
 
+        // Unless we find a more specific cause below, the operation has waited behind another one.
         let mut error = ClientError::EarlierUpdatePending;
-        if let Some(request) = self.held.remove(&id).or_else(|| self.held_ordered.remove(&id)) {
-            if !self.dispatcher.must_hold_back(&request) {
+
+        if let Some(request) = self.take_held(id) {
+            if let Some(reason) = cx.verifier.refutation() {
+                error = ClientError::Refused(reason);
+            } else if !self.dispatcher.must_hold_back(&request) {
+                // The request was held only because too many others were in flight.
                 error = ClientError::Refused(Refusal::Overloaded);
             }
-            error = cx.verifier.refutation().map_or(error, ClientError::Refused);
         }
-        if let Ok(index) = self.queue.binary_search_by_key(&id, |(id, _)| *id) {
-            if let Some((_, Task::Status(round))) = self.queue.remove(index) {
-                return self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
+
+        if let Ok(index) = self.queue.binary_search_by_key(&id, |queued| queued.id) {
+            // A round of status requests never fails. It reports the statuses that have arrived.
+            if let Some(Queued { task: Task::Status(round), .. }) = self.queue.remove(index) {
+                self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
+                return;
             }
-            if index == 0 && self.catch_up.take().is_some() {
+
+            // The catch-up belongs to the first operation, and ends with it.
+            if index == 0 && self.catch_up.is_some() {
+                self.catch_up = None;
                 error = match cx.replicas.missing_dependencies(self.seen()) {
                     Some(missing) => ClientError::DependencyUnavailable(missing),
                     None => ClientError::TimedOut { tried: Vec::new() },
@@ -803,19 +990,26 @@ impl Requests {
             }
         }
 
+        // If the operation has a request in the dispatcher, only that knows whether it may take effect.
         let sent_to = self.dispatcher.destinations(id);
-        let error = self.dispatcher.give_up(cx, id).unwrap_or(error);
-        if self.open[&id].kind == Kind::Flush && !error.had_no_effect() {
-            self.dispatcher.take_expired();
+        if let Some(request_error) = self.dispatcher.give_up(cx, id) {
+            error = request_error;
         }
 
-        let cause = if error.had_no_effect() { cx.replicas.address_error() } else { None };
-        self.finish(Completion { id, result: Err(cause.unwrap_or(error)), sent_to });
+        if error.had_no_effect() {
+            // A missing address explains the failure better than a timeout does.
+            error = cx.replicas.address_error().unwrap_or(error);
+        } else if kind == Kind::Flush {
+            // This flush reports an unknown outcome, so the next one need not report it again.
+            self.dispatcher.take_expired();
+        }
+        self.finish(Completion { id, result: Err(error), sent_to });
     }
 
     /// Ends all operations, and begins the next incarnation, which has seen nothing.
     pub fn restart(&mut self, cx: &mut SessionParts<'_>, client: ClientId) {
-        while let Some((&id, _)) = self.open.last_key_value() {
+        // The latest operation comes first, so that none is released by the end of an earlier one.
+        while let Some(&id) = self.open.keys().next_back() {
             self.give_up(cx, id);
         }
         self.end_keyed();
@@ -839,42 +1033,16 @@ impl Requests {
 
     /// Restarts the session, and fails the open operations with [`ClientError::SessionLost`].
     pub fn on_session_lost(&mut self, cx: &mut SessionParts<'_>) {
-        let earlier = self.completions.len();
-        self.restart(cx, self.own_id.unwrap_or(self.next_id()).client);
+        // During a keyed update, the dispatcher has the identity of the key.
+        let own_id = self.own_id.unwrap_or(self.next_id());
+        let earlier_count = self.completions.len();
+        self.restart(cx, own_id.client);
 
-        for completion in self.completions.range_mut(earlier..) {
+        for completion in self.completions.range_mut(earlier_count..) {
             if let Err(error) = &mut completion.result {
                 *error = ClientError::SessionLost { may_take_effect: !error.had_no_effect() };
             }
         }
-    }
-
-    /// Returns the results that no caller has received yet.
-    pub fn completions(&mut self) -> impl Iterator<Item = &mut Completion> {
-        self.completions.iter_mut()
-    }
-
-    fn complete(&mut self, id: OperationId, result: Result<Output, ClientError>) {
-        self.finish(Completion::new(id, result));
-    }
-
-    fn finish(&mut self, Completion { id, result, sent_to }: Completion) {
-        let result = match (self.unregister(id), result) {
-            // The service may decline a fence, because it changes nothing anyway.
-            (Some(Kind::Fence), Ok(_) | Err(ClientError::Declined(_))) => Ok(Output::Done),
-            // A fence has no effect, whether it is applied later or not.
-            (Some(Kind::Fence), Err(ClientError::OutcomeUnknown { .. })) => {
-                Err(ClientError::NoQuorum)
-            }
-            (_, result) => result,
-        };
-
-        if let Err(error) = &result {
-            // The client's number is also the first part of its request identifiers.
-            let client = self.dispatcher.client_id().0;
-            debug!(client = %format_args!("{client:x}"), error = error.redacted(), "an operation failed");
-        }
-        self.completions.push_back(Completion { id, result, sent_to });
     }
 
     /// Restores the session's own identifier once a keyed update has ended, and stops retrying that update.
@@ -884,6 +1052,57 @@ impl Requests {
         {
             self.dispatcher.restart(own_id, self.seen().clone());
         }
+    }
+
+    /// Returns the operations that have timed out, or can no longer succeed.
+    fn failed(&self, cx: &SessionParts<'_>) -> BTreeSet<OperationId> {
+        let mut failed: BTreeSet<_> = self.dispatcher.hopeless_operations(cx).collect();
+
+        // No request can be sent. A round of status requests continues, because it ignores the route.
+        if cx.replicas.address_error().is_some() {
+            for (&id, open) in &self.open {
+                if open.kind != Kind::Status {
+                    failed.insert(id);
+                }
+            }
+        }
+
+        // A persistent update must not end while it may still take effect.
+        failed.retain(|&id| {
+            let must_continue =
+                self.open[&id].kind == Kind::Persistent && self.dispatcher.must_retry(id);
+            !must_continue
+        });
+
+        failed.extend(self.expired(cx.now).iter().map(|deadline| deadline.id));
+        failed
+    }
+
+    /// Ends an operation whose result needs no list of addresses.
+    fn complete(&mut self, id: OperationId, result: Result<Output, ClientError>) {
+        self.finish(Completion::new(id, result));
+    }
+
+    /// Ends an operation, and queues its result for the caller.
+    fn finish(&mut self, mut completion: Completion) {
+        let open = self.remove(completion.id).expect("an operation ends only once");
+
+        if open.kind == Kind::Fence {
+            completion.result = match completion.result {
+                // The service may decline a fence, because it changes nothing anyway.
+                Ok(_) | Err(ClientError::Declined(_)) => Ok(Output::Done),
+                // A fence has no effect, whether it is applied later or not.
+                Err(ClientError::OutcomeUnknown { .. }) => Err(ClientError::NoQuorum),
+                Err(error) => Err(error),
+            };
+        }
+
+        if let Err(error) = &completion.result {
+            // The client's number is also the first part of its request identifiers.
+            let client = self.dispatcher.client_id().0;
+            debug!(client = %format_args!("{client:x}"), error = error.redacted(), "an operation failed");
+        }
+        self.completions.push_back(completion);
     }
 
     fn seen(&self) -> &Timestamp {
@@ -903,6 +1122,7 @@ pub(super) fn may_be_checked(op: &ErasedOp) -> bool {
     ErasedService::order(op) == Order::Causal && !ErasedService::may_set_deadline(op)
 }
 
+/// Returns the time by which [`ClientSetup::allows_for_distance`] extends a timeout.
 pub(super) fn latency_allowance(replicas: &Replicas) -> Duration {
     replicas.longest_round_trip() * TIMEOUT_ROUND_TRIPS
 }
@@ -920,11 +1140,16 @@ fn required_fence(
     service: &ServiceVTable,
     replicas: &Replicas,
 ) -> Result<Option<ErasedOp>, ClientError> {
-    let mut members = replicas.directory().members();
-    let has_no_ordered_update =
-        |replica| replicas.status(replica).is_some_and(|status| status.replica_ts.ordered() == 0);
-    match ordered_fence(service) {
-        None if !members.all(has_no_ordered_update) => Err(ClientError::NoFence),
-        fence => Ok(fence),
+    if let Some(fence) = ordered_fence(service) {
+        return Ok(Some(fence));
     }
+
+    for member in replicas.directory().members() {
+        let has_no_ordered_update =
+            replicas.status(member).is_some_and(|status| status.replica_ts.ordered() == 0);
+        if !has_no_ordered_update {
+            return Err(ClientError::NoFence);
+        }
+    }
+    Ok(None)
 }

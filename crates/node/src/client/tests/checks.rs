@@ -41,7 +41,7 @@ impl Client {
         let status = Status { recovering: false, ..empty_status() };
         let status = Packet::Status(client.round, Box::new(status));
         let bytes = codec.encode(Sender::Replica(ReplicaId(0)), &status).unwrap();
-        client.session.handle_message(START, &bytes);
+        client.session.handle_message(START, None, &bytes);
 
         assert_eq!(client.sent(), Some(Sent::Unchecked(0)));
         client.acknowledge();
@@ -75,7 +75,7 @@ impl Client {
         let sender = Sender::Replica(ReplicaId(0));
         let value_ts = Timestamp::from_iter([applied]);
         let bytes = self.session.setup.codec.encode_with_value_ts(sender, &reply, &value_ts);
-        self.session.handle_message(self.now, &bytes.unwrap());
+        self.session.handle_message(self.now, None, &bytes.unwrap());
     }
 
     fn sent(&mut self) -> Option<Sent> {
@@ -129,7 +129,7 @@ fn token_stays_signed_when_a_reply_reveals_a_gap() {
     let value_ts = Timestamp::from_iter([5 + GAP_NUMBERS, 0]);
 
     let bytes = codec.encode_with_value_ts(Sender::Replica(ReplicaId(0)), &reply, &value_ts);
-    client.session.handle_message(START, &bytes.unwrap());
+    client.session.handle_message(START, None, &bytes.unwrap());
 
     let claims = client.session.token().claims(codec).unwrap();
     assert_eq!(Claim::merged(&claims, 2), Timestamp::from_iter([5 + GAP_NUMBERS, 1]));

@@ -125,7 +125,7 @@ impl Cluster {
             if let Some(reply) = reply
                 && name.is_some()
             {
-                session.handle_message_from(self.now, to, &reply);
+                session.handle_message(self.now, Some(to.into()), &reply);
             }
         }
 
@@ -204,6 +204,11 @@ impl Cluster {
 
 /// The result of an operation, or `None` while it is still open.
 type Outcome = Option<Result<Output, ClientError>>;
+
+/// Returns the timeline of the replicas that a session uses, once one has answered.
+fn timeline_of(session: &Session) -> Option<Timeline> {
+    session.verifier.issuer().map(|issuer| issuer.timeline)
+}
 
 /// Returns a session whose config file lists members and read replicas at these ports.
 fn configured(replicas: &[u16], read_replicas: &[u16]) -> Session {
@@ -395,11 +400,11 @@ fn session_leaves_its_timeline_only_without_a_quorum() {
     cluster.stray = Some(3);
 
     cluster.finish(&mut session, all_statuses());
-    assert_eq!(session.timeline(), Some(Timeline::FIRST));
+    assert_eq!(timeline_of(&session), Some(Timeline::FIRST));
 
     cluster.running.retain(|port, _| *port == 3);
     cluster.finish(&mut session, all_statuses());
-    assert_eq!(session.timeline(), Some(timeline_at(RESTORED)));
+    assert_eq!(timeline_of(&session), Some(timeline_at(RESTORED)));
 }
 
 #[test]
@@ -414,7 +419,7 @@ fn outage_moves_no_session_to_a_refused_timeline() {
     cluster.running.retain(|port, _| *port == 3);
     cluster.finish(&mut session, all_statuses());
 
-    assert_eq!(session.timeline(), Some(Timeline::FIRST));
+    assert_eq!(timeline_of(&session), Some(Timeline::FIRST));
 }
 
 #[test]
@@ -434,7 +439,7 @@ fn session_ignores_restore_of_a_removed_member() {
     });
     cluster.finish(&mut session, all_statuses());
 
-    assert_eq!(session.timeline(), Some(Timeline::FIRST));
+    assert_eq!(timeline_of(&session), Some(Timeline::FIRST));
 }
 
 #[test]
@@ -442,11 +447,11 @@ fn new_session_begins_in_the_timeline_of_its_server() {
     let mut cluster = Cluster { stray: Some(3), ..Cluster::founded_at(&[1, 2, 3]) };
     cluster.running.remove(&2);
     let mut session = configured(&[1, 2, 3], &[]);
-    session.expect_timeline(timeline_at(RESTORED));
+    session.guard.expect(timeline_at(RESTORED));
 
     cluster.run(&mut session, all_statuses());
 
-    assert_eq!(session.timeline(), Some(timeline_at(RESTORED)));
+    assert_eq!(timeline_of(&session), Some(timeline_at(RESTORED)));
 }
 
 #[test]
@@ -469,7 +474,7 @@ fn names_of_new_members_are_looked_up() {
     cluster.configuration.entries[1].address = "new:2".into();
     assert!(cluster.run(&mut session, Operation::CatchUp(None, Scope::Cluster)).is_none());
 
-    let [(number, name)] = &session.take_host_names().unwrap()[..] else {
+    let [HostName { number, name }] = &session.take_host_names().unwrap()[..] else {
         panic!("one name is new")
     };
     session.handle_lookup(START, *number, name.clone(), Some(address(2)));

@@ -64,7 +64,7 @@ fn sent_updates(session: &mut Session) -> Vec<Update> {
 fn reply(session: &mut Session, message: Message) {
     let bytes =
         session.setup.codec.encode(Sender::Replica(ReplicaId(0)), &Packet::Message(message));
-    session.handle_message(START, &bytes.unwrap());
+    session.handle_message(START, None, &bytes.unwrap());
 }
 
 fn acknowledge(session: &mut Session, id: RequestId) {
@@ -239,7 +239,7 @@ fn held_update_fails_if_its_reply_would_be_late() {
         Message::UpdateReply { id: sent[0].id, ts: Timestamp::from_iter([1]), decided: None };
     let bytes = session.setup.codec.encode_message(Sender::Replica(ReplicaId(0)), &reply).unwrap();
 
-    session.handle_message(TIMEOUT * 3 / 4, &bytes);
+    session.handle_message(TIMEOUT * 3 / 4, None, &bytes);
 
     assert_eq!(sent_updates(&mut session), []);
     assert!(session.poll_completion().unwrap().result.is_ok());
@@ -366,7 +366,11 @@ fn token(timeline: u64, count: u64) -> SessionToken {
 fn reply_in(timeline: u64, session: &mut Session, packet: &Packet) {
     let codec =
         Codec { secret: Some(secret()), timeline: timeline_at(timeline), ..session.setup.codec };
-    session.handle_message(START, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
+    session.handle_message(
+        START,
+        None,
+        &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap(),
+    );
 }
 
 /// Delivers an arbitrary reply from the restored cluster, and then its list of losses if the session asks for

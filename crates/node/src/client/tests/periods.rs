@@ -20,7 +20,11 @@ fn periods(updates: &[Update]) -> Vec<Period> {
 /// Delivers a packet from a replica that is in this period.
 fn deliver(session: &mut Session, now: Duration, period: Period, packet: &Packet) {
     let codec = Codec { period, secret: Some(ClusterSecret::new([7; 24])), ..session.setup.codec };
-    session.handle_message(now, &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap());
+    session.handle_message(
+        now,
+        None,
+        &codec.encode(Sender::Replica(ReplicaId(0)), packet).unwrap(),
+    );
 }
 
 /// Returns a session whose first update was acknowledged in this period.
