@@ -456,11 +456,8 @@ impl Host {
             return Ok(Some(reason));
         }
 
-        self.peers.on_verified(
-            &arrival,
-            flow.clone().filter(|_| is_for_this_replica),
-            &self.lifecycle,
-        );
+        let flow = if is_for_this_replica { flow.clone() } else { None };
+        self.peers.on_verified(&arrival, flow, &self.lifecycle);
         Ok(None)
     }
 

@@ -358,7 +358,26 @@ impl Host {
         }
 
         self.set_time(now);
-        self.surviving_damage(Self::write_and_send)
+        let output = self.surviving_damage(Self::write_and_send)?;
+        self.assert_invariants();
+        Ok(output)
+    }
+
+    /// Checks the invariants that hold between two batches. Each commit calls this, so it must not visit the
+    /// log or the waiting requests.
+    ///
+    /// Assert only what the host's own code ensures. If a message or a disk could break an assertion, one bad
+    /// input could stop all replicas.
+    fn assert_invariants(&self) {
+        if let Role::Member(member) = &self.role {
+            assert!(
+                !self.awaits_data() || self.damage.is_some(),
+                "a member waits for a snapshot that it will never fetch"
+            );
+            member.read_replicas.assert_invariants();
+        }
+        self.peers.assert_invariants();
+        self.subscribers.assert_invariants();
     }
 
     fn set_time(&mut self, now: Duration) {
@@ -420,7 +439,8 @@ impl Host {
     pub fn has_full_batch(&self) -> bool {
         let HostParts { journal, outbox, .. } = &self.cx;
         let replies = outbox.messages().len() + self.clients.status_request_count();
-        journal.has_full_batch() || journal.queued().is_empty() && replies >= READ_BATCH_REPLIES_MAX
+        journal.has_full_batch()
+            || (journal.queued().is_empty() && replies >= READ_BATCH_REPLIES_MAX)
     }
 
     /// Returns how long the next sync is likely to take.

@@ -56,7 +56,12 @@ impl Host {
             return self.roll_back(interrupted);
         }
 
-        self.linger = linger.filter(|_| Linger::is_possible(self.cx.machine.state()));
+        debug_assert!(
+            fx.journal.is_empty() || !self.installer.is_installing(),
+            "a step has changed the state that a snapshot is about to replace"
+        );
+
+        self.linger = if Linger::is_possible(self.cx.machine.state()) { linger } else { None };
         self.timers.on_step(now, self.cx.machine.state(), &mut fx);
         self.leadership.on_step(now, self.cx.machine.state());
         self.send_dependencies(&fx, is_retry);
@@ -69,6 +74,8 @@ impl Host {
         self.audits.on_processed(&fx.processed);
         self.subscribers.on_processed(&mut fx.processed);
         self.cx.outbox.messages_mut().append(&mut fx.sends);
+
+        debug_assert!(fx == Effects::default(), "the next step would repeat an effect of this one");
         self.spare_effects = fx;
         Ok(())
     }

@@ -113,12 +113,24 @@ impl WaitingQueries {
             self.remove(oldest);
             displaced.push(oldest);
         }
+
+        self.assert_invariants(places_max);
         displaced
     }
 
     fn remove(&mut self, id: RequestId) {
         self.places.remove(id);
         self.memory.remove(id);
+    }
+
+    fn assert_invariants(&self, places_max: usize) {
+        let Self { places, memory } = self;
+        assert_eq!(places.total, places.queries.len(), "a query does not take exactly one place");
+        assert!(memory.queries.len() <= places.queries.len(), "a query has memory but no place");
+        assert!(
+            places.total <= places_max && memory.total <= WAITING_BYTES_MAX,
+            "too few queries were displaced"
+        );
     }
 }
 
@@ -169,6 +181,7 @@ impl Shares {
         share.total -= removed.size;
         self.total -= removed.size;
         if share.by_arrival.is_empty() {
+            assert_eq!(share.total, 0, "a key without queries still has a share");
             self.by_key.remove(&removed.key);
         }
         Some(removed)

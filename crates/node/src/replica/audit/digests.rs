@@ -113,7 +113,9 @@ impl ValueDigests {
         }
 
         self.captured.take_if(|captured| now >= captured.expires_at());
-        if let Some(began_at) = self.began_at.take_if(|_| self.running.is_none()) {
+        if self.running.is_none()
+            && let Some(began_at) = self.began_at.take()
+        {
             let took = now.saturating_sub(began_at);
             self.allowed_from = self.allowed_from.max(now) + took * VALUE_DIGEST_BACKOFF_FACTOR;
         }
@@ -188,6 +190,7 @@ impl ValueDigests {
         if let Some(captured) =
             self.captured.take_if(|captured| reach(captured) == TargetStatus::Reached)
         {
+            assert!(self.running.is_none(), "a value was captured while a digest was running");
             self.began_at.get_or_insert(now);
             let target = at.clone();
             let work = move || Ok(digest_at(captured.capture, &rules, &target));

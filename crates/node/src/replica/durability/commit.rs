@@ -87,6 +87,8 @@ impl Host {
         &mut self,
         messages: &mut Vec<(Destination, Message)>,
     ) -> Result<Vec<(Address, Vec<u8>)>, HostError> {
+        assert!(self.cx.journal.queued().is_empty(), "a message would be ahead of the journal");
+
         let now = self.cx.now;
         for (to, message) in messages.drain(..) {
             if self.admit_outgoing(to, &message) {

@@ -32,6 +32,7 @@ impl Deferred {
     pub fn pop(&mut self) -> Option<(Address, Vec<u8>)> {
         let Queued { from, bytes, .. } = self.messages.pop()?;
         self.bytes -= OVERHEAD_BYTES + bytes.len();
+        assert_eq!(self.is_empty(), self.bytes == 0, "the size of the held messages is miscounted");
         Some((from, bytes))
     }
 

@@ -221,6 +221,8 @@ impl Journal {
     /// Marks the end of the journal, unless the disk is full. The journal must have all changes of this
     /// replica.
     pub fn close(&mut self, replica: &DurableState) -> Result<(), HostError> {
+        assert!(self.queued.is_empty(), "the end of the journal would be marked too early");
+
         self.is_end_marked = true;
         had_space(self.storage.close(&encode_summary(replica)?).map_err(HostError::from)).map(drop)
     }
@@ -231,6 +233,8 @@ impl Journal {
         now: Duration,
         replica: &DurableState,
     ) -> Result<(), HostError> {
+        assert!(self.queued.is_empty(), "a summary would be ahead of its journal");
+
         if self.bytes_until_summary == 0 {
             let summary = encode_summary(replica)?;
             self.bytes_until_summary =
@@ -526,10 +530,11 @@ impl Journal {
         let is_idle = now >= self.written_at + CHECKPOINT_WHEN_IDLE_FOR;
         let is_negligible =
             self.has_only_ticks == Some(true) && self.batch_bytes + loaded_bytes < TICK_BYTES_MIN;
+        let is_worth_it_when_idle = is_worth_it && rows > 0 && !is_negligible;
 
         self.has_many_changes()
-            || self.is_disk_full() && is_worth_it
-            || is_idle && is_worth_it && rows > 0 && !is_negligible
+            || (self.is_disk_full() && is_worth_it)
+            || (is_idle && is_worth_it_when_idle)
             || self.snapshot_failure.is_some()
     }
 
@@ -612,6 +617,7 @@ impl Journal {
         amend: impl FnOnce(Checkpoint, &DurableState) -> Checkpoint,
     ) -> Result<Option<CheckpointOutcome>, HostError> {
         assert!(self.queued.is_empty(), "a checkpoint would be ahead of its journal");
+        debug_assert!(self.running.is_none(), "two checkpoints would run at once");
 
         self.is_end_marked = false;
         self.has_only_ticks = None;

@@ -140,7 +140,8 @@ impl LogRetention {
         self.is_discarding = self.has_backlog(machine)
             && node.has_records_to_discard(machine.state())
             && peer.is_some();
-        peer.filter(|_| self.is_discarding && self.is_backoff_over(now))
+
+        if self.is_discarding && self.is_backoff_over(now) { peer } else { None }
     }
 
     /// Returns whether records must be discarded in small steps. That stays true until the whole backlog is

@@ -304,6 +304,16 @@ impl Peers {
         self.active().flat_map(peer_deadlines).chain(self.sources.deadline()).min()
     }
 
+    /// Checks that only other members count as peers, and that the gossip to each is accounted for.
+    pub fn assert_invariants(&self) {
+        for peer in self.active() {
+            // Quorums are counted as this member and its active peers.
+            assert_ne!(peer.id, self.me, "a member is its own peer");
+            assert!(!self.is_read_replica, "a read replica has an active peer");
+            peer.replication.assert_invariants();
+        }
+    }
+
     fn active(&self) -> impl Iterator<Item = &Peer> {
         self.all.iter().filter(|peer| peer.is_active)
     }
@@ -796,7 +806,7 @@ impl Peers {
         let peer = &self.all[lost.peer.index()];
         let is_late = matches!(lost.link_error, LinkError::OneWay | LinkError::Stalled);
 
-        if peer.link.has_slow_disk || is_late && peer.sync_time >= SLOW_SYNC {
+        if peer.link.has_slow_disk || (is_late && peer.sync_time >= SLOW_SYNC) {
             LostPeer { link_error: LinkError::SlowDisk, ..lost }
         } else if is_late && self.own_sync_time >= SLOW_SYNC {
             LostPeer { link_error: LinkError::OwnLoad, ..lost }

@@ -67,7 +67,7 @@ impl Pulls {
     /// Returns whether to pull now, and if so, records the pull.
     pub fn try_pull(&mut self, now: Duration, need: PullReasons, round_trip: Duration) -> bool {
         let is_missing = need.is_behind || self.dependency > need.received;
-        let is_wanted = is_missing && self.attempts < PULLS_MAX || need.is_requested;
+        let is_wanted = (is_missing && self.attempts < PULLS_MAX) || need.is_requested;
         let is_due = is_wanted && self.earliest(round_trip) <= now;
 
         if is_due {

@@ -152,6 +152,17 @@ impl Replication {
         self.last_gossip = None;
     }
 
+    /// Checks the bookkeeping of the gossip in flight, which no report of the peer may upset.
+    pub fn assert_invariants(&self) {
+        assert!(self.in_flight.len() <= IN_FLIGHT_MAX, "too many messages in flight are tracked");
+        assert!(self.seen_by_peer <= self.last_number, "unsent gossip counts as acknowledged");
+        // A wrong sum shows as soon as the peer has seen everything, so there is no need to add up the sizes.
+        assert!(
+            !self.in_flight.is_empty() || self.in_flight_bytes == 0,
+            "the window is in use although no message is in flight"
+        );
+    }
+
     // ---- sending ----
 
     /// Sends the records of all origins from now on, because this replica is shutting down.

@@ -168,6 +168,16 @@ impl ReadReplicas {
         if self.due.is_empty() { self.wake_at } else { Some(now) }
     }
 
+    /// Checks the limit on the held polls, and that each of them can be answered.
+    pub fn assert_invariants(&self) {
+        assert!(self.held.len() <= READ_REPLICAS_MAX, "too many polls of read replicas are held");
+        assert!(self.due.len() <= self.held.len(), "an answer is due without a held poll");
+        assert!(
+            self.held.is_empty() || self.recent.is_some(),
+            "a poll is held, but the latest records are not kept"
+        );
+    }
+
     /// Returns whether a further read replica with this key can have its poll held.
     fn has_room_for(&self, key: SenderKey) -> bool {
         if self.held.len() >= READ_REPLICAS_MAX {

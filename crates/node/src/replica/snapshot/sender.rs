@@ -246,6 +246,7 @@ impl Transfer {
     fn advance(&mut self, background: Background) -> Result<Option<Chunk>, StorageError> {
         let ChunkRequest { transfer, offset, length, .. } = self.request;
         let length = length.min(CHUNK_BYTES_MAX) as usize;
+        assert!(self.start <= offset, "the requested part of the snapshot was dropped");
 
         self.poll_read()?;
         let Some(buffered_bytes) = self.end().checked_sub(offset) else {

@@ -345,6 +345,7 @@ impl Mailbox {
             return false;
         }
 
+        debug_assert!(inner.entries.len() <= MAILBOX_MAX, "a full mailbox was not forgotten");
         let has_room = inner.entries.len() < MAILBOX_MAX;
         let notification = if has_room { notification } else { Weak::new() };
         inner.entries.push_back(Entry { notification, from: Arc::clone(from) });

@@ -263,6 +263,12 @@ impl Subscribers {
         self.polls.release(outbox, observer);
     }
 
+    /// Checks that the indexes of the groups and the polls agree with them in size.
+    pub fn assert_invariants(&self) {
+        assert_eq!(self.group_ids.len(), self.groups.len(), "groups and their identifiers differ");
+        self.polls.assert_invariants();
+    }
+
     /// Continues with another feed. All subscribers are queued, because any key can have changed.
     fn replace_feed(&mut self, feed: Feed) {
         self.groups.wake_all(self.feed.reached());

@@ -249,6 +249,17 @@ impl Polls {
         }
     }
 
+    /// Checks the limit on the held polls, and that their indexes agree with them in size.
+    pub fn assert_invariants(&self) {
+        assert!(self.held.len() <= POLLS_MAX, "too many polls are held");
+        assert!(self.expiries.len() <= self.held.len(), "a deadline belongs to no held poll");
+        debug_assert_eq!(
+            self.held_by_key.values().sum::<usize>(),
+            self.held.len(),
+            "the polls of a key are miscounted"
+        );
+    }
+
     /// Queues the polls that were held long enough.
     fn wake_expired(&mut self, now: Duration, reached: &Timestamp) {
         if now >= self.expire_at {

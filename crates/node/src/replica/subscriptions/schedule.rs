@@ -219,6 +219,8 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
     pub fn serve_next(&mut self, serve: impl FnOnce(&mut T, &mut Cursor) -> Option<WaitState>) {
         let Some(id) = self.queue.pop_front() else { return };
         let entry = self.entries.get_mut(&id).expect("a queued subscriber has an entry");
+        assert_eq!(entry.state, WaitState::Queued, "a subscriber in the queue is not due");
+
         let Some(state) = serve(&mut entry.subscriber, &mut entry.from) else {
             self.entries.remove(&id);
             return;
@@ -251,6 +253,8 @@ impl<Id: Copy + Ord, T> Schedule<Id, T> {
     /// Queues a subscriber that the caller has taken from `idle`, `ahead` or `paused`.
     fn push(&mut self, id: Id, reached: &Timestamp) {
         let entry = self.entries.get_mut(&id).expect("a waiting subscriber has an entry");
+        assert_ne!(entry.state, WaitState::Queued, "a subscriber would be queued twice");
+
         if entry.state == WaitState::Idle
             && let Cursor::ResumePoint(point) = &mut entry.from
         {

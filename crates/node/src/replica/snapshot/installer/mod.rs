@@ -154,6 +154,8 @@ impl SnapshotInstaller {
 
     /// Begins to fetch a snapshot.
     pub fn begin(&mut self, now: Duration, source: ReplicaId, reason: SnapshotReason) {
+        debug_assert!(!self.is_active(), "two snapshots would be fetched at once");
+
         debug!(peer = ?source, ?reason, "began to fetch a snapshot");
         self.next_download += 1;
         let download = Download::new(now, self.next_download);
