@@ -569,7 +569,10 @@ impl<'a> Causality<'a> {
 
         for client in clients(model, state) {
             let message = told.get(&client.id).copied();
-            let early = message.filter(|_| client.has_been_told()).unwrap_or_default().known;
+            let early = match message {
+                Some(message) if client.has_been_told() => message.known,
+                _ => Updates::default(),
+            };
             let mut answers = client.state.answers.iter();
             let mut seen = Updates::default();
             let mut heard = Updates::default();

@@ -104,7 +104,7 @@ impl Pacing<'_> {
         let replica_ts = &replica.replica_ts;
         let is_backlog =
             replica.log.len() > BACKLOG_RECORDS_MIN || replica.log.bytes() > BACKLOG_OP_BYTES_MIN;
-        let is_long = self.is_long(replica, records_max) || is_backlog && self.window.is_some();
+        let is_long = self.is_long(replica, records_max) || (is_backlog && self.window.is_some());
         let window = if is_long { self.window } else { None };
         let is_wanted = |origin| window.is_none_or(|window| window.origins.contains(&origin));
         if let Some(window) = window {

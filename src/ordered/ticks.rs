@@ -18,8 +18,8 @@ impl ReplicaNode {
     pub fn needs_clock<S: Service>(&self, state: &ReplicaState<S>) -> bool {
         let has_timeouts = || !state.durable.value().timeouts().is_empty();
         state.consensus.stopwatch.is_some()
-            || self.is_voter(&state.durable)
-                && ServicePanic::catch("timeouts", &(), has_timeouts) != Ok(false)
+            || (self.is_voter(&state.durable)
+                && ServicePanic::catch("timeouts", &(), has_timeouts) != Ok(false))
     }
 
     /// Advances all timeouts by `elapsed_ms`, the monotonic time since the last call. If one expires, the

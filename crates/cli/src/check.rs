@@ -193,11 +193,15 @@ impl Printer {
             args.no_color || env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
 
         // Create the file now, so that a wrong path is reported before a search that can take minutes.
-        let json_file = args.json.as_ref().filter(|_| !uses_stderr).map(|path| {
-            File::create(path)
-                .map_err(|error| CliError::usage(format!("--json {}: {error}", path.display())))
-        });
-        let json_file = json_file.transpose()?;
+        let json_file = match &args.json {
+            Some(path) if !uses_stderr => {
+                let file = File::create(path).map_err(|error| {
+                    CliError::usage(format!("--json {}: {error}", path.display()))
+                })?;
+                Some(file)
+            }
+            _ => None,
+        };
 
         Ok(Self {
             json_file,

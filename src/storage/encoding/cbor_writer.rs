@@ -104,7 +104,7 @@ impl Writer<'_> {
 
         let mut content = Decoder::new(&self.out.writer()[start..]);
         let kind = content.datatype()?;
-        if kind == Type::Null || kind == Type::Tag && content.tag()? == SOME {
+        if kind == Type::Null || (kind == Type::Tag && content.tag()? == SOME) {
             let content = self.out.writer_mut().split_off(start);
             written(self.out.tag(SOME))?;
             self.out.writer_mut().extend(content);

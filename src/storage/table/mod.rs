@@ -481,7 +481,9 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         let first_end = jump.as_ref().map_or(end, |jump| jump.from.as_ref());
         let first_part = slots(self, (start, first_end));
         while let Some(Jump { to, .. }) = jump.take() {
-            jump = jump_from(Bound::Included(&to)).filter(|_| later_parts.len() < JUMPS_MAX);
+            if later_parts.len() < JUMPS_MAX {
+                jump = jump_from(Bound::Included(&to));
+            }
             later_parts.push((to, jump.as_ref().map_or(end, |jump| jump.from.as_ref()).cloned()));
         }
 

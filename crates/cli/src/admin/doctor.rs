@@ -82,7 +82,8 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
 
     let probes = known.iter().map(|KnownReplica { name, address, .. }| {
         let start = Instant::now();
-        let status = client.status(name.id, wait).filter(|_| !is_displaced(*name));
+        let answer = client.status(name.id, wait);
+        let status = if is_displaced(*name) { None } else { answer };
         Probe {
             replica: name.id,
             member: *name,

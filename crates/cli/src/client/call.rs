@@ -459,7 +459,7 @@ fn print_answer(
         let (mut answer, ts) = client.query_with_ts(sent).map_err(|error| to_cli_error(&error))?;
 
         let mut after = next_element(&answer);
-        if let Some(page) = page.filter(|_| is_page_of_keys) {
+        if is_page_of_keys && let Some(page) = page {
             let mut keys = answer.into_typed::<Store>();
             after = page.end_page(&mut keys);
             answer = ErasedAnswer::new::<Store>(keys);
@@ -491,7 +491,10 @@ fn print_answer(
 
         next = (service.next_page)(&query, &answer);
         is_first = false;
-        if let Some(after) = after.filter(|_| next.is_none() && !as_json) {
+        if next.is_none()
+            && !as_json
+            && let Some(after) = after
+        {
             eprintln!("{}: more follow the limit: continue with --after {after:?}", program_name());
         }
     }

@@ -495,7 +495,7 @@ impl ClusterViewBuilder {
         };
         self.finished_count == self.asked.len()
             || self.view.as_ref().is_some_and(is_complete)
-            || self.is_asking_again && self.missing_answers().is_empty()
+            || (self.is_asking_again && self.missing_answers().is_empty())
     }
 
     /// Handles the description that an address has returned, or the failure to get one. The error of a

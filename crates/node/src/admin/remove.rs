@@ -144,7 +144,7 @@ impl Removal {
     fn new(now: Duration, remove: &Remove, view: &ClusterView) -> Self {
         let Remove { name, timeout } = *remove;
         let id = name.id;
-        let is_lost = view.members().contains(&name) && view.answer_of(name).is_none()
+        let is_lost = (view.members().contains(&name) && view.answer_of(name).is_none())
             || view.configuration.membership().is_lost(id);
         let action = if is_lost {
             ConfigurationAction::RemoveLost { id }

@@ -273,8 +273,11 @@ impl Journal {
             return Ok(JournalRemains::default());
         };
 
-        let mut damage =
-            Self::default().read(owner, position, read).err().filter(|_| stop.is_none());
+        let mut damage = Self::default().read(owner, position, read).err();
+        if stop.is_some() {
+            damage = None;
+        }
+
         let mut batches = Vec::new();
         for number in [position.file, position.file + 1] {
             let (file, bytes) = read(&journal_name(number))?;

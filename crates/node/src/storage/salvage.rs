@@ -326,7 +326,7 @@ impl Source {
         if !has_root {
             losses.push("the part of the value outside its tables".into());
         }
-        if !has_root || lost_in_tables != lost_in_service && !replica.is_sound() {
+        if !has_root || (lost_in_tables != lost_in_service && !replica.is_sound()) {
             losses.push("any updates that were waiting for their dependencies".into());
             replica = replica.without_log();
         }

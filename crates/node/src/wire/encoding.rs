@@ -309,7 +309,7 @@ impl Codec {
         replica: &DurableState,
     ) -> bool {
         let Header { identity, timeline, .. } = *request;
-        replica.has_lost(prev) || identity.is_some() && !replica.keeps(timeline, prev)
+        replica.has_lost(prev) || (identity.is_some() && !replica.keeps(timeline, prev))
     }
 
     /// Returns whether a message comes from the same cluster and timeline as this codec. A replica with a new

@@ -107,8 +107,8 @@ impl ResumePoint {
     /// The cursor before all updates needs no signature, because a new cluster has no secret at first.
     pub fn is_issued_with(&self, secret: Option<ClusterSecret>, given: CursorProof) -> bool {
         let claim = || Claim::new(&self.ts).in_timeline(given.timeline).signed(secret);
-        given == CursorProof::default() && self.ts.weight() == 0
-            || secret.is_some() && given == CursorProof::new(&claim(), self.sign(secret))
+        (given == CursorProof::default() && self.ts.weight() == 0)
+            || (secret.is_some() && given == CursorProof::new(&claim(), self.sign(secret)))
     }
 
     fn sign(&self, secret: Option<ClusterSecret>) -> Signature {

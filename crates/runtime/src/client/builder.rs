@@ -182,7 +182,7 @@ impl<C> ClientBuilder<C> {
         // If a read replica runs in this process, the members use the same IP version as its listen address.
         let listen = config.replica.as_ref().and_then(|replica| replica.listen.as_deref());
         let is_ipv6 = addresses.found.iter().flat_map(|found| &found.all).any(SocketAddr::is_ipv6)
-            || in_process.is_some() && listen.is_some_and(|own| own.starts_with('['));
+            || (in_process.is_some() && listen.is_some_and(|own| own.starts_with('[')));
         let options = ClientOptions { is_ipv6, is_async: waker.is_some(), in_process, ..options };
         let Addresses { clock, mut lookups, found } = addresses;
         let transport = AnyTransport::open(&clock, options, waker).map_err(ConnectError::System)?;

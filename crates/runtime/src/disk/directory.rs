@@ -76,7 +76,7 @@ pub fn check_empty(directory: &Path) -> Result<(), StorageError> {
     let is_leftover = |name: &str| {
         ["lock", "lost+found", NEXT_IDENTITY].contains(&name)
             || name.ends_with(".new")
-            || was_restoring && is_data_file(name)
+            || (was_restoring && is_data_file(name))
     };
     match names.iter().find(|name| !is_leftover(name)) {
         Some(name) => Err(StorageError::NotEmpty { path: directory.join(name) }),

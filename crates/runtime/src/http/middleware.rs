@@ -102,7 +102,7 @@ async fn finish_response(State(api): Api, request: Request, next: Next) -> Respo
     let (method, route) = labels(&request);
     // Our certificate implies TLS only on our own listener, not in a program that has mounted the router.
     let is_own_listener = request.extensions().get::<Arc<Connection>>().is_some();
-    let is_secure = is_own_listener && api.credentials().tls().is_some()
+    let is_secure = (is_own_listener && api.credentials().tls().is_some())
         || session_tokens::was_encrypted(&request);
     let cookies = session_tokens::cookies_in_use(request.headers());
 

@@ -807,8 +807,10 @@ impl Endpoint {
         let Some(route) = self.routes.get_mut(address) else { return };
 
         // A replica reads nothing from a connection that it refuses, so those messages have not reached it.
-        let refused =
-            error.as_ref().and_then(Refused::from_error).filter(|_| quic.side().is_client());
+        let refused = match error {
+            Some(error) if quic.side().is_client() => Refused::from_error(error),
+            _ => None,
+        };
         if refused.is_some() {
             for session in self.sessions.values_mut() {
                 session.reached.retain(|_, only| *only != Some(*number));
@@ -825,7 +827,7 @@ impl Endpoint {
             debug!("connection {number} with {address} has ended");
             route.round_trip = Some(quic.rtt());
         }
-        if was_dialing || was_current && refused.is_some() {
+        if was_dialing || (was_current && refused.is_some()) {
             debug!(?refused, "cannot connect to {address}");
             route.refused = refused;
             route.paused_until = Some(*began_at + REDIAL_INTERVAL);

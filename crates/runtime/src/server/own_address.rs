@@ -118,7 +118,7 @@ pub fn check_advertised(config: &Config, own: &str, joins: bool) -> Result<(), S
 
     let would_move = replica.specific_listen().is_some_and(|listen| listen != own)
         || local_entries(config, replica).len() == 1;
-    if would_move || !joins && replica.join.is_none() {
+    if would_move || (!joins && replica.join.is_none()) {
         return Err(invalid(format!(
             "--advertise: {own} is not in `replicas`. Add it there, or use one of {}",
             config.replicas.join(", ")

@@ -298,7 +298,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
         for lost in peers {
             let reported = self.lost.get(&lost.peer);
             let is_warning_due = |(link_error, at): &(_, Duration)| {
-                *link_error != lost.link_error && now >= *at + WARN_INTERVAL
+                (*link_error != lost.link_error && now >= *at + WARN_INTERVAL)
                     || now >= *at + REMIND_INTERVAL
             };
             if reported.is_none_or(is_warning_due) {

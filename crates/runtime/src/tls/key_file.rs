@@ -66,7 +66,7 @@ impl KeyFile {
     /// Returns whether both values have the same keys, now and later.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
-            || !self.0.is_reloadable && !other.0.is_reloadable && self.ring() == other.ring()
+            || (!self.0.is_reloadable && !other.0.is_reloadable && self.ring() == other.ring())
     }
 
     pub(crate) fn version(&self) -> u64 {

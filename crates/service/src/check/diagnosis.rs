@@ -86,7 +86,7 @@ pub fn diagnose_times(
     };
 
     let needs_long_pause = !fails_with_pauses(1);
-    if needs_long_pause || lines.is_empty() && !fails_with_pauses(LONG_PAUSE_MS) {
+    if needs_long_pause || (lines.is_empty() && !fails_with_pauses(LONG_PAUSE_MS)) {
         updates.sort_by_key(|record| record.time_ms);
         for pair in updates.windows(2).filter(|pair| pair[0].time_ms < pair[1].time_ms) {
             let [a, b] = [pair[0], pair[1]].map(|record| names.name(record));

@@ -215,7 +215,7 @@ impl History {
             let before = set;
             for (bit, record) in self.records_in(!before) {
                 if ts.covers(&record.ts)
-                    || record.is_ordered() && record.ts.ordered() <= ts.ordered()
+                    || (record.is_ordered() && record.ts.ordered() <= ts.ordered())
                 {
                     set |= bit;
                     ts.merge(&record.ts);

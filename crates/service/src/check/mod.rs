@@ -398,10 +398,12 @@ impl Search<'_> {
         }
         self.search_random(&format!("{name}, random"), scripts())?;
 
-        for model in old.models.iter().filter(|_| includes_models) {
-            let scripts = Scripts::from_model(values(), model);
-            let replicas = model.replicas.unwrap_or(REPLICAS);
-            self.search_all(&format!("{name}, {}", model.name), scripts, replicas, None)?;
+        if includes_models {
+            for model in &old.models {
+                let scripts = Scripts::from_model(values(), model);
+                let replicas = model.replicas.unwrap_or(REPLICAS);
+                self.search_all(&format!("{name}, {}", model.name), scripts, replicas, None)?;
+            }
         }
 
         migration.old.scope(|| self.search_upgrades(&old, includes_models))

@@ -214,7 +214,7 @@ pub fn first_difference(one: &[ErasedAnswer], other: &[ErasedAnswer]) -> Option<
 /// encodings.
 pub fn is_same<T: Datum>(one: &T, other: &T) -> bool {
     let encoded = |data| encoding::encode_sorted::<ErasedService, T>(data).ok();
-    one == other || has_nan(one) && encoded(one) == encoded(other)
+    one == other || (has_nan(one) && encoded(one) == encoded(other))
 }
 
 #[expect(clippy::eq_op, reason = "only a NaN differs from itself")]

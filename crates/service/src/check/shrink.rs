@@ -62,7 +62,7 @@ pub fn shrink(
 /// gives its update a second timestamp, with which replicas can apply the updates in a new order.
 fn has_same_cause(shorter: Mistake, longer: Mistake) -> bool {
     let is_commutativity = matches!(shorter, Mistake::Commutativity | Mistake::ForcedCommutativity);
-    shorter == longer || longer == Mistake::Duplicate && is_commutativity
+    shorter == longer || (longer == Mistake::Duplicate && is_commutativity)
 }
 
 /// Rebuilds the `kept` records of `original` in `shorter`, each as the most similar record that is still

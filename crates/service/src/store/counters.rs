@@ -125,7 +125,7 @@ impl Store {
     fn next_to_fold(&self) -> Option<(String, Option<RequestId>)> {
         let (key, last) = self.folding.pass.as_ref()?;
         let next = self.long_counters.range_keys(key..).next()?.into_owned();
-        let last = last.filter(|_| next == *key);
+        let last = if next == *key { *last } else { None };
         Some((next, last))
     }
 

@@ -375,7 +375,7 @@ impl RemainingRows for String {
 impl RemainingRows for NextRows {
     fn includes(&self, other: &Self) -> bool {
         fn includes<N: Ord>(own: &Option<N>, other: &Option<N>) -> bool {
-            other.is_none() || own.is_some() && own <= other
+            other.is_none() || (own.is_some() && own <= other)
         }
 
         includes(&self.counter, &other.counter)

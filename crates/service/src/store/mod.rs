@@ -239,7 +239,7 @@ impl Service for Store {
 
             let is_causal = Self::order(change) == Order::Causal;
             if matches!(change, StoreOp::WithContext { .. })
-                || !is_causal && matches!(op, StoreOp::WithContext { .. })
+                || (!is_causal && matches!(op, StoreOp::WithContext { .. }))
             {
                 return Err("an update with a context cannot have a condition, or be a part of \
                             another update: use either a context or conditions"
@@ -766,7 +766,7 @@ impl Store {
             has_collections = key_row.stats.is_some();
         });
 
-        if let Some(kept) = kind.filter(|_| has_collections) {
+        if has_collections && let Some(kept) = kind {
             self.delete_collections(key, seen, kept, budget);
         }
     }

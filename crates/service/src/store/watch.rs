@@ -84,7 +84,7 @@ impl Store {
     /// Returns the keys for which an update could turn out to be a renewal, each with a digest of its values
     /// before the update.
     pub(super) fn renewable<'a>(&self, op: &'a StoreOp) -> Vec<(&'a str, u64)> {
-        if self.deadlines.is_empty() && self.leases.is_empty() || op.changes().is_empty() {
+        if (self.deadlines.is_empty() && self.leases.is_empty()) || op.changes().is_empty() {
             return Vec::new();
         }
 

@@ -323,7 +323,10 @@ pub(crate) fn attach_surviving_rows(
     lost: &[Range<Vec<u8>>],
 ) -> KeyRanges {
     let has_catalogue = !lost.iter().any(|range| range.contains(&CATALOGUE.to_vec()));
-    let catalogue = read_catalogue(&**rows).ok().filter(|_| has_catalogue);
+    let catalogue = match read_catalogue(&**rows) {
+        Ok(catalogue) if has_catalogue => Some(catalogue),
+        _ => None,
+    };
 
     let mut parts = Vec::new();
     for_each_table(replica, &mut |name, table| {
@@ -335,8 +338,11 @@ pub(crate) fn attach_surviving_rows(
             _ => rows.keys(keys_with_prefix(&prefix)).count(),
         };
 
-        parts.extend(own.into_iter().filter(|_| recorded_len != Some(0)));
-        if len > 0 || recorded_len != Some(0) {
+        let may_have_had_rows = recorded_len != Some(0);
+        if may_have_had_rows {
+            parts.extend(own);
+        }
+        if len > 0 || may_have_had_rows {
             table.attach(rows, &prefix, len);
         }
     });

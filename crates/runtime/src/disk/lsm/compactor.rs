@@ -111,9 +111,9 @@ impl Compactor {
 
             // Stop compacting after irreparable damage, because every attempt would fail until the tree is
             // replaced.
-            let result = match self.shared.files.damage().filter(|_| has_met_damage) {
-                Some(damage) => Err(damage.into()),
-                None => self.compact(ingested_at.elapsed() >= IDLE_AFTER),
+            let result = match self.shared.files.damage() {
+                Some(damage) if has_met_damage => Err(damage.into()),
+                _ => self.compact(ingested_at.elapsed() >= IDLE_AFTER),
             };
             self.shared.is_stuck.store(result.is_err(), Relaxed);
             let has_old_views = self.shared.drop_unused_views();
@@ -244,8 +244,8 @@ impl Compactor {
         let reclaimable_bytes = stale_bytes + hidden_blob_bytes.load(Relaxed);
         let tombstones = tree.tombstone_count();
 
-        let is_wanted = is_idle && reclaimable_bytes > view.index_bytes
-            || is_short_of_space.load(Relaxed) && tombstones + reclaimable_bytes > 0;
+        let is_wanted = (is_idle && reclaimable_bytes > view.index_bytes)
+            || (is_short_of_space.load(Relaxed) && tombstones + reclaimable_bytes > 0);
         let has_room = || {
             crate::disk::directory::free_bytes(&files.directory)
                 .is_none_or(|free| free > view.index_bytes)
