@@ -1,5 +1,8 @@
 //! Compares the key-value store with the proved one after each record of random histories, and after each
 //! step of garbage collection. The store takes its smallest steps, so that tombstones and folds are common.
+//!
+//! The proved store accepts any sum in a fold and any place in a list, and takes both from Rust. The runs
+//! therefore check these two choices with assertions of their own.
 
 use chinwag_conformance::{Mismatch, Oracle, ProvedStore};
 use chinwag_model_catalogue::{
@@ -172,6 +175,7 @@ impl Record {
 }
 
 struct Run<'a> {
+    seed: u64,
     random: Xoshiro256PlusPlus,
     workload: Workload,
     replicas: Vec<Replica<'a>>,
@@ -186,6 +190,7 @@ impl<'a> Run<'a> {
         let workloads = [Mixed, Text, Counter, Set, Map, Counter, List, Lock];
 
         Self {
+            seed,
             random: Xoshiro256PlusPlus::seed_from_u64(seed),
             workload: workloads[seed as usize % workloads.len()],
             replicas: (0..MEMBERS).map(|_| Replica::new(oracle, bug)).collect(),
@@ -225,7 +230,15 @@ impl<'a> Run<'a> {
         }
 
         let prev = if self.below(3) == 0 { self.recent_ts(at) } else { self.replicas[at].ts() };
-        self.record(at, op, prev)
+        let has_seen_all = prev == self.replicas[at].ts();
+        self.record(at, op.clone(), prev)?;
+
+        // A push follows the elements that its client has seen. Concurrent ones may still come after it.
+        if has_seen_all && let [StoreOp::Push { key, value, .. }] = op.changes() {
+            let last = self.replicas[at].last_element(key);
+            assert_eq!(last.as_ref(), Some(value), "seed {}: a push is not at the end", self.seed);
+        }
+        Ok(())
     }
 
     fn gossip(&mut self, from: usize, to: usize) -> Result<(), Mismatch> {
@@ -265,7 +278,20 @@ impl<'a> Run<'a> {
 
         let due = store.timeouts().pop();
         let Some(op) = store.tick(due.as_slice()) else { return Ok(()) };
-        self.record(LEADER, op, ts)
+        if matches!(op, StoreOp::Fold(_)) { self.fold(op) } else { self.record(LEADER, op, ts) }
+    }
+
+    /// Records a fold at the leader, and asserts that no value or version changes there, because the leader
+    /// has summed its own additions. A replica with a concurrent deletion can see another sum afterwards.
+    fn fold(&mut self, fold: StoreOp) -> Result<(), Mismatch> {
+        let read_all = StoreQuery::Read(KEYS.map(String::from).into());
+        let before = self.replicas[LEADER].store().answer(&read_all);
+
+        self.record(LEADER, fold, self.replicas[LEADER].ts())?;
+
+        let after = self.replicas[LEADER].store().answer(&read_all);
+        assert_eq!(after, before, "seed {}: a fold changes an answer at the leader", self.seed);
+        Ok(())
     }
 
     /// Lets a replica delete a counter while the leader folds it. Chance alone rarely leads there.
@@ -521,6 +547,16 @@ impl<'a> Replica<'a> {
             StoreAnswer::Values(values) => values,
             other => panic!("a lookup was answered with {other:?}"),
         }
+    }
+
+    /// Returns the last element of the list at `key`, or `None` if the key has no list.
+    fn last_element(&mut self, key: &str) -> Option<String> {
+        for value in self.lookup(key) {
+            if let StoreValue::List(mut list) = value {
+                return list.pop().map(|(_, element)| element);
+            }
+        }
+        None
     }
 
     fn store(&mut self) -> &mut Store {

@@ -215,6 +215,17 @@ fn next_fold(store: &Store) -> Option<StoreOp> {
     store.tick(&[Timeout { position: 0, after_ms: 0 }])
 }
 
+/// Returns a store whose counter has no rows left, because one fold has replaced all its additions.
+fn folded_counter(additions: u64) -> Store {
+    let mut store = filled(additions, add);
+    let fold = first_fold(&mut store, additions);
+    with_update(0, 0, &fold, |update| store.apply(update));
+
+    let rows = store.keys.rows.get(&key()).unwrap().stats.as_ref().unwrap().counter.rows;
+    assert_eq!(rows, 0, "one fold takes all additions");
+    store
+}
+
 #[test]
 fn counter_keeps_only_its_recent_additions() {
     let mut store = filled(3_000, add);
@@ -313,6 +324,29 @@ fn fold_takes_bounded_steps_and_revives_no_deleted_addition() {
     }
 }
 
+/// The counter has a folded sum, and then gets 300 additions that both replicas have accepted. A deletion can
+/// have seen any of them through either record, so each would have to be a witness.
+#[test]
+fn fold_with_too_many_witnesses_only_advances_the_pass() {
+    let mut store = folded_counter(200);
+    for number in 201..=500 {
+        let duplicate = Timestamp::from_iter([0, number - 200]);
+        with_update(number, 0, &add(0), |update| {
+            store.apply(update);
+            store.merge_duplicate(AppliedUpdate { ts: &duplicate, ..update });
+        });
+    }
+    let fold = first_fold(&mut store, 500);
+    let before = store.clone();
+
+    with_update(0, 0, &fold, |update| store.apply(update));
+
+    let sum = store.answer(&StoreQuery::Lookup(key()));
+    assert_eq!(sum, StoreAnswer::Values(vec![StoreValue::Counter(500)]));
+    assert_eq!(store, before);
+    assert_eq!(next_fold(&store), None);
+}
+
 #[test]
 fn pass_of_folds_delays_no_eviction() {
     let mut store = filled(200, add);
@@ -344,6 +378,20 @@ fn store_is_consistent_after_a_loss_of_rows() {
     store.reindex();
 
     assert_eq!(store, whole);
+}
+
+/// A folded sum cannot be recomputed like the other statistics, because the rows of its additions are gone.
+#[test]
+fn reindex_keeps_a_folded_sum() {
+    let mut store = folded_counter(200);
+    with_update(201, 200, &add(0), |update| store.apply(update));
+    let before = store.clone();
+
+    store.reindex();
+
+    let sum = store.answer(&StoreQuery::Lookup(key()));
+    assert_eq!(sum, StoreAnswer::Values(vec![StoreValue::Counter(201)]));
+    assert_eq!(store, before);
 }
 
 #[test]
