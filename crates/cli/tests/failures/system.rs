@@ -83,12 +83,35 @@ fn unusable_directory_is_reported_at_the_start() {
     symlink(&elsewhere, &directory).unwrap();
     refused(&[], "File exists");
     assert!(!elsewhere.exists(), "a link to nothing is not followed");
-    fs::remove_file(&directory).unwrap();
+}
 
-    fs::create_dir(&directory).unwrap();
-    let mount = format!("mount -t tmpfs -o ro tmpfs '{}' && exec \"$@\"", directory.display());
+#[test]
+fn read_only_directory_is_reported_with_a_remedy() {
+    let cluster = Cluster::on_free_ports::<OrSet>(1);
+    cluster.configure(|_| {});
+    cluster.create::<OrSet>();
+    let directory = cluster.file("rm0");
+    let new = directory.join("new");
+    let backup = cluster.file("backup");
+    assert!(Command::new("cp").arg("-a").args([&directory, &backup]).status().unwrap().success());
+    let [new, backup] = [&new, &backup].map(|path| path.to_str().unwrap());
+    let mount = format!("mount --bind -o ro {directory:?} {directory:?} && exec \"$@\"");
     let through = in_own_namespaces("-rm", &mount);
-    if may(&through, "a read-only directory") {
-        refused(&through, "Read-only file system");
+    if !may(&through, "a read-only directory") {
+        return;
+    }
+
+    for command in [
+        &["serve"][..],
+        &["init", "--data-dir", new],
+        &["init", "--data-dir", new, "--join", "192.0.2.1:9"],
+        &["restore", backup, "--data-dir", new],
+    ] {
+        let words = [&through[1..], &[program()], command, &["--config"]].concat();
+        let output = Command::new(through[0]).args(words).arg(cluster.path(0)).output().unwrap();
+
+        let said = String::from_utf8(output.stderr).unwrap();
+        let expected = ["rm0", "Read-only file system", "ReadWritePaths="];
+        assert!(expected.iter().all(|words| said.contains(words)), "{command:?}: {said}");
     }
 }

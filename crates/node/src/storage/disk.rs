@@ -171,3 +171,22 @@ pub fn io_error(
         _ => StorageError::Io { doing, path, error },
     }
 }
+
+/// Describes an error of the system in a data directory, with a remedy if the sandbox of
+/// `packaging/chinwag.service` can be its cause. Outside that sandbox, the directory looks writable.
+pub fn with_remedy(error: &io::Error) -> String {
+    match error.kind() {
+        // An error that this program has worded already has its remedy.
+        _ if error.raw_os_error().is_none() => error.to_string(),
+        io::ErrorKind::ReadOnlyFilesystem => format!(
+            "{error}. Check that the disk is mounted for writing. The systemd unit may write only to \
+             /var/lib/chinwag, so mount the disk there, or run `systemctl edit chinwag` and add \
+             `ReadWritePaths=DIRECTORY` below `[Service]`"
+        ),
+        io::ErrorKind::PermissionDenied => format!(
+            "{error}. Check the owner and the mode of this path and its parents. The systemd unit hides \
+             /home and /root, so move a data directory from there to /var/lib/chinwag"
+        ),
+        _ => error.to_string(),
+    }
+}

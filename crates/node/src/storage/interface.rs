@@ -3,7 +3,7 @@
 //! disk. The [parent module](super) defines *journal*, *batch*, *checkpoint* and *summary*.
 
 use crate::{
-    storage::{Checkpoint, Disk, checkpoint::read_root, engine::MemoryRows},
+    storage::{Checkpoint, Disk, checkpoint::read_root, disk::with_remedy, engine::MemoryRows},
     wire::{FreeSpace, StateError},
 };
 use chinwag_proto::{
@@ -143,7 +143,7 @@ impl Default for SavedState {
 #[derive(Debug, thiserror::Error)]
 pub enum StorageError {
     /// A system call failed.
-    #[error("{path}: {doing}: {error}")]
+    #[error("{path}: {doing}: {}", with_remedy(error))]
     Io {
         /// The failed operation.
         doing: &'static str,

@@ -22,7 +22,9 @@ use crate::{
 use chinwag_node::{
     admin::{BUSY_TIMEOUT, ClusterViewBuilder, Obstacle},
     config::{Config, ConfigError, address_problem, from_toml},
-    storage::{copy_name, read_original_or_copy, with_checksum, without_checksum},
+    storage::{
+        copy_name, disk::with_remedy, read_original_or_copy, with_checksum, without_checksum,
+    },
     transport::{Clock, Transport},
     wire::{Description, LinkError, WIRE_VERSION, description},
 };
@@ -200,7 +202,7 @@ fn parse_stored<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
 
 /// Prefixes an error's message with the path of its file.
 pub(crate) fn file_error(path: &Path, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+    io::Error::new(error.kind(), format!("{}: {}", path.display(), with_remedy(error)))
 }
 
 /// Finds out how each replica sees the cluster. Calls [`describe`] in parallel for the addresses that
