@@ -6,6 +6,7 @@ use chinwag_node::{
     admin::{ClusterView, RestoreAdvice},
     config::Config,
 };
+use std::time::SystemTime;
 
 /// Describes the problem, the best data directory, and the steps that restore it.
 pub fn explain(config: &Config, view: &ClusterView, advice: &RestoreAdvice) -> String {
@@ -25,8 +26,9 @@ pub fn explain(config: &Config, view: &ClusterView, advice: &RestoreAdvice) -> S
         return format!("{}\n  {remedy}", lines[0]);
     };
 
-    // The suffix includes the epoch, so that a later restore does not overwrite this old directory.
-    let suffix = format!("old{}", view.configuration.epoch);
+    // A directory from an earlier restore must not have this suffix, or the steps would restore that one. The
+    // epoch would not do, because it can recur after the restore of an old backup.
+    let suffix = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().to_string();
     let address = if let Some(name) = best.configuration.name_of(best.replica) {
         lines.push(format!("The best data directory is that of {name} at {source}."));
         source
@@ -55,14 +57,16 @@ pub fn explain(config: &Config, view: &ClusterView, advice: &RestoreAdvice) -> S
 }
 
 /// Returns the steps for replicas that run directly on their machines.
+///
+/// Without `-T`, a second run would move the directory into the one that the first run has left.
 fn on_machines(address: &str, suffix: &str) -> String {
     format!(
         "Stop the clients and all members. At {address}, with its data directory DIR:
-    mv DIR DIR.{suffix}
+    mv -T DIR DIR.{suffix}
     chinwag restore DIR.{suffix} --config FILE --advertise {address} --data-dir DIR --keys OPERATOR_RING
     chinwag serve --config FILE --advertise {address} --data-dir DIR --keys RING
   On each other machine:
-    mv DIR DIR.{suffix}
+    mv -T DIR DIR.{suffix}
     chinwag init --config FILE --join {address} --advertise HOST:PORT --data-dir DIR
     chinwag serve --config FILE --data-dir DIR --keys RING
   With systemd, replace each `serve` by: chown -R chinwag: DIR; systemctl start chinwag"
@@ -96,7 +100,7 @@ mod tests {
 
     #[test]
     fn pods_resume_only_after_a_successful_restore() {
-        let steps = in_kubernetes("chinwag-1.chinwag:4001", "old2");
+        let steps = in_kubernetes("chinwag-1.chinwag:4001", "1800000000");
         let steps = steps.replace("OPERATOR_RING", "/dev/null");
         let commands: Vec<_> = steps.lines().filter(|line| line.starts_with("    ")).collect();
         let kubectl = "case $* in get*) echo a;; *restore*) return $STATUS;; *) echo $*;; esac";
