@@ -76,6 +76,7 @@ const BUGS: &[(&str, u64, &str)] = &[
     ("pool: numbers requests by loans", 30, "a client gets the result of its own request"),
     ("pool: key omits the dependencies", 3, "the cluster accepts updates again"),
     ("session: trusts every token", 13, "only updates with false dependencies stay blocked"),
+    ("session: releases held requests early", 6, "a request waits for an earlier update"),
     ("stops garbage collection at a blocked record", 4, "only blocked records stay in the logs"),
     ("records updates while it leaves", 187, "no healthy replica stops"),
     ("never resumes after a failed leave", 191, "every leave ends"),
@@ -206,6 +207,7 @@ fn refusal_of_a_catch_up_is_not_shared() {
     assert_passes_with(&plan, &[Feature::Restore, Feature::LostSession]);
 }
 
+/// This plan also fails if a flush releases the held requests.
 #[test]
 fn held_request_waits_for_an_update_with_an_unknown_outcome() {
     let plan = plan("shared_clients 2\ndelay_ms 100");

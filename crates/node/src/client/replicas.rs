@@ -934,9 +934,9 @@ impl ReplicaStats {
 fn missing_ranges(needed: &Timestamp, held: &Timestamp) -> Vec<MissingUpdates> {
     let mut missing = Vec::new();
     for (origin, to) in needed.entries() {
-        let from = held.get(origin) + 1;
-        if from <= to {
-            missing.push(MissingUpdates { origin, from, to });
+        let last_held = held.get(origin);
+        if last_held < to {
+            missing.push(MissingUpdates { origin, from: last_held + 1, to });
         }
     }
     missing

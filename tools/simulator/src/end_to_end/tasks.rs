@@ -33,6 +33,9 @@ const LARGE_BURST: usize = Limits::STANDARD.in_flight + 8;
 /// The share of large bursts, in thousandths.
 const LARGE_PERMILLE: u64 = 30;
 
+/// The share of bursts that end with a flush, in thousandths. A real program also flushes before each post.
+const FLUSH_PERMILLE: u64 = 200;
+
 /// The share of requests whose task drops them if they take too long, in thousandths.
 const DROPPED_PERMILLE: u64 = 300;
 
@@ -73,6 +76,7 @@ struct Call {
 enum Body {
     Update(Entry),
     Query(u32),
+    Flush,
 }
 
 impl Tasks {
@@ -132,12 +136,17 @@ impl Tasks {
             };
             self.begin(cluster, body);
         }
+
+        if self.random.chance(FLUSH_PERMILLE) {
+            self.begin(cluster, Body::Flush);
+        }
     }
 
     fn begin(&mut self, cluster: &mut Replicas, body: Body) {
         let operation = match &body {
             Body::Update(entry) => Operation::Update(entry.clone().erased()),
             Body::Query(query) => Operation::Query(ErasedQuery::new::<First>(*query)),
+            Body::Flush => Operation::Flush,
         };
         let id = self.connection.begin(cluster, operation).expect("a task's request is valid");
         cluster.log(|| format!("program {} begins {id:?}: {body:?}", self.number));
@@ -190,6 +199,7 @@ impl Tasks {
                 }
                 learnt.known = answer.applied;
             }
+            (Body::Flush, Ok(Output::Done)) => {}
             (_, Ok(_)) => oracle.expect(false, OWN_RESULT),
             // A declined update is recorded, although it changes nothing.
             (_, Err(ClientError::Declined(_))) => {}

@@ -493,6 +493,11 @@ impl Attempts {
         self.is_abandoned = true;
     }
 
+    /// Returns whether the original caller has given up, even if a flush now waits for the update.
+    pub fn was_abandoned(&self) -> bool {
+        self.is_abandoned
+    }
+
     /// Returns the error of an update that ends now. `missing` are its unavailable dependencies.
     pub fn update_error(
         &self,

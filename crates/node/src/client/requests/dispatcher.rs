@@ -168,14 +168,11 @@ impl Dispatcher {
         if !self.is_shared() {
             return false;
         }
-        // Each owner has one request in flight, so with equal counts nothing is abandoned and we can skip the
-        // scan.
-        if self.owners.len() >= self.state.in_flight.len() {
-            return false;
-        }
 
-        for (&number, sent) in &self.state.in_flight {
-            if self.is_abandoned(number) && (is_ordered(request) || !is_ordered(&sent.request)) {
+        // We cannot go by the owners here, because a flush becomes the owner of an abandoned update, whose
+        // outcome is still unknown.
+        for (&number, attempts) in self.attempts.iter() {
+            if attempts.was_abandoned() && (is_ordered(request) || !self.is_ordered(number)) {
                 return true;
             }
         }
