@@ -30,12 +30,14 @@
 //! - To *catch up*, a session asks for statuses and adds a replica's applied updates to its dependencies.
 //! - A *timeline* is one history of the cluster. Each restore from a backup begins a new one, and loses the
 //!   updates after that backup.
-//! - A (session) *token* is a signed timestamp, with which another session can continue this one. Every reply
-//!   names its *issuer*: the cluster's secret and timeline. A session is *verified* once it has checked its
-//!   tokens against an issuer. Until then, its requests are *deferred*, which means that none is sent.
+//! - A (session) *token* is a signed timestamp, with which another session can continue this one. A reply
+//!   names the *issuer* of such tokens: the cluster's secret and timeline. A session is *verified* once it
+//!   has checked its tokens against an issuer. Until then, its requests are *deferred*, so none is sent.
 //! - A *period* is a counter in each update, which lets replicas forget the identifiers of old updates.
 //! - An *ordered* update goes through consensus. A *fence* is an ordered update without effect.
-//! - A session is *lost* if no reachable replica can get its dependencies: see [`SessionKind`].
+//! - A session is *lost* if no reachable replica can get its dependencies. Its [`SessionKind`] says what
+//!   happens then. A program's *own* session reports the loss and starts over, and so does one that a server
+//!   has *lent* to a request. A *named* session keeps waiting, because its caller insists on these updates.
 
 // Forbid lossy casts, because a truncated length would make a message unreadable.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -268,8 +270,8 @@ impl Session {
         self.advance(now);
     }
 
-    /// Checks an update as [`Session::submit`] does, without sending it. Returns whether it would catch up
-    /// first.
+    /// Checks an update as [`Session::submit`] does, without sending it. Returns whether it would be the
+    /// session's first one, for which [`ClientSetup::builds_on_latest`] requires a catch-up.
     pub fn check_update(&self, op: &ErasedOp) -> Result<bool, ClientError> {
         Requests::check_op(self.setup.codec, op)?;
         Ok(self.requests.needs_catch_up(&self.setup))
@@ -307,8 +309,8 @@ impl Session {
             Ok((header @ Header { sender: Sender::Replica(id), .. }, packet)) => {
                 self.on_packet(now, id, from, packet, &header);
             }
-            // In the textbook, clients that talk to each other pass on their timestamps. The simulator's
-            // clients do so too, whereas real programs exchange tokens.
+            // Another client passes on its timestamp. Only simulated clients do that, whereas real programs
+            // exchange tokens.
             Ok((_, Packet::Message(Message::Tell { ts, .. }))) => {
                 self.requests.dispatcher_mut().observe(&ts);
             }
@@ -399,6 +401,7 @@ impl Session {
     /// A caller that reads its socket only during operations must then drain it before the next request.
     /// Otherwise, the session would take old replies for fresh ones.
     pub fn expects_messages(&self) -> bool {
+        // Both send status requests that can outlast their operation.
         !self.verifier.is_verified() || self.replicas.awaits_probe()
     }
 
@@ -459,10 +462,12 @@ impl Session {
             return time.is_for_update || !ErasedService::may_set_deadline(op);
         };
         if reuse.is_checked && !self.replicas.sends_one_copy(&self.setup) {
-            // The client wants the replica to check that the token is not outdated, but the check of one
-            // replica says nothing about the other copies.
+            // The client wants a replica to check that the token is not outdated. But the update goes to
+            // several replicas, and one check says nothing about the other copies.
             return false;
         }
+
+        // Reusing a token skips the catch-up, so it suits only causal updates without a time to live.
         may_be_checked(op)
     }
 
@@ -541,7 +546,7 @@ impl Session {
     pub fn adopt_route(&mut self, other: &Self) {
         self.set_route(other.replicas.route());
 
-        // A new session knows only the seed addresses, whose ids equal their contacts.
+        // Only a seed address has the same contact in both sessions, and that equals its replica id.
         if let Some(preferred) = other.replicas.preferred()
             && other.replicas.directory().is_seed(preferred)
         {
@@ -579,8 +584,11 @@ impl Session {
         }
     }
 
-    /// Ends all operations with [`ClientError::SessionLost`], and all leases, and continues as a session that
-    /// has seen nothing. Does nothing if the session is [`SessionKind::Named`].
+    /// Ends all operations and leases, and continues as a session that has seen nothing. Does nothing if the
+    /// session is [`SessionKind::Named`].
+    ///
+    /// The operations fail with [`ClientError::SessionLost`], except for rounds of status requests, which
+    /// report the statuses so far.
     pub fn start_over(&mut self, now: Duration) {
         if self.kind() == SessionKind::Named {
             return;
@@ -597,7 +605,8 @@ impl Session {
             lease.on_session_lost();
         }
 
-        // The requests come first, because that resets the timestamp from which the subscription begins again.
+        // The requests come first, because that resets the timestamp from which the subscription begins
+        // again.
         let Split { requests, subscription, mut cx } = self.split(now);
         requests.on_session_lost(&mut cx);
         subscription.on_session_lost(&requests.dispatcher().state().ts);
@@ -667,7 +676,7 @@ impl Session {
             resumed = self.resume_at(cursor, &mut poll).map_err(SubscribeError::Token)?;
         }
         if let Some(claim) = &resumed {
-            // A session that has heard no replica yet then prefers those that can continue the cursor.
+            // Until the first reply, the cursor's timeline counts as the session's own.
             self.guard.expect(claim.timeline());
         }
 
@@ -707,8 +716,9 @@ impl Session {
         self.requests.forget_replica();
     }
 
-    /// Sets the total time after which the session gives up each later operation. This time is exact: it
-    /// turns [`ClientSetup::allows_for_distance`] off.
+    /// Sets the total time after which the session gives up each later operation, and turns
+    /// [`ClientSetup::allows_for_distance`] off. A subscription gives up only when a poll times out, and so
+    /// takes a little longer.
     pub fn set_timeout(&mut self, timeout: Duration) {
         self.setup.give_up_after = timeout;
         self.setup.allows_for_distance = false;
@@ -783,13 +793,19 @@ impl Session {
 
 // Arriving packets.
 impl Session {
-    /// Returns whether a read replica has sent more than the longest answer, which could take many times its
-    /// size in memory. Members may send more, because they get a higher `value_bytes_max` before the clients.
-    /// A chunk of a backup has its own limit.
+    /// Returns whether to drop a message without decoding it, because it could take many times its size in
+    /// memory.
     fn is_too_long(&self, from: Address, bytes: &[u8]) -> bool {
-        from.key.role == KeyRole::ReadReplica
-            && bytes.len() > self.setup.codec.answer_bytes_max()
-            && Kind::peek(bytes) != Some(Kind::BackupChunk)
+        // We trust members, and they may get a higher `value_bytes_max` before the clients do. A read replica
+        // can run on a less protected machine.
+        if from.key.role != KeyRole::ReadReplica {
+            return false;
+        }
+        // A chunk of a backup has its own limit.
+        if Kind::peek(bytes) == Some(Kind::BackupChunk) {
+            return false;
+        }
+        bytes.len() > self.setup.codec.answer_bytes_max()
     }
 
     /// Checks that a packet comes from the session's cluster and timeline, learns from its header, and passes
@@ -823,7 +839,8 @@ impl Session {
         let was_verified = self.verifier.is_verified();
         let verdict = self.verify(now, source);
 
-        // If this packet is already such a list, its sender lags, and would only give the same answer again.
+        // Ask for that list, unless this packet already is one. Its sender then lags, and would only give the
+        // same answer again.
         if verdict == Verdict::NeedsLosses
             && !matches!(packet, Packet::Losses(_))
             && let Some(address) = self.replicas.address(contact)
@@ -833,10 +850,11 @@ impl Session {
 
         self.learn_from_header(now, source, verdict, header, &packet);
 
-        // The requests that were deferred for the verification can now be sent, or must fail. But a read
-        // replica with outdated data has decided nothing.
-        let is_inconclusive = source.is_read_replica() && verdict == Verdict::Outdated;
-        if !was_verified && issuer.is_some() && !is_inconclusive {
+        // Once the verification is decided, the deferred requests are sent or fail. A replica without a
+        // secret cannot decide it, and neither can a read replica with outdated data.
+        let is_outdated_read_replica = source.is_read_replica() && verdict == Verdict::Outdated;
+        let may_have_decided = issuer.is_some() && !is_outdated_read_replica;
+        if !was_verified && may_have_decided {
             let Split { requests, mut cx, .. } = self.split(now);
             requests.dispatcher_mut().send_deferred(&mut cx, contact);
         }
@@ -850,6 +868,7 @@ impl Session {
 
     /// Returns whether the session may follow the timeline from which a packet comes.
     fn admits_timeline(&mut self, now: Duration, source: Source, packet: &Packet) -> bool {
+        // A replica without data belongs to no timeline.
         let Some(issuer) = source.issuer else { return true };
 
         // The guard looks for a quorum, about which only the status of a member says anything.
@@ -864,11 +883,13 @@ impl Session {
 
     /// Checks the session's dependencies against the cluster and the timeline from which a reply comes.
     fn verify(&mut self, now: Duration, source: Source) -> Verdict {
+        // A replica without data reports no updates, so it cannot mislead the session. Nor does it verify it.
         let Some(issuer) = source.issuer else { return Verdict::Accepted };
 
         let previous = self.verifier.issuer();
         let seen = &self.requests.dispatcher().state().ts;
         let verdict = if source.is_read_replica() {
+            // It may have the data of a cluster that no longer exists, so it never overrules a member.
             self.verifier.on_read_replica_reply(now, issuer, seen)
         } else {
             self.verifier.on_reply(now, issuer, seen)
@@ -897,6 +918,7 @@ impl Session {
         }
 
         let Source { contact, name, issuer } = source;
+        // Only a member is sure to know the current number of entries, because a read replica can lag.
         let entries =
             if source.is_read_replica() { None } else { entry_count_in(packet, self.setup.codec) };
         let info = SenderInfo { name, epoch: header.epoch, issuer, entries };
@@ -924,7 +946,8 @@ impl Session {
         let Split { requests, subscription, mut cx } = self.split(now);
         match packet {
             Packet::Message(message) => {
-                // The session may add this timestamp to its dependencies, so it must fit our tokens.
+                // `is_usable` lets some replies of other senders pass. But the session adds `value_ts` to its
+                // dependencies, so it takes that only from an accepted one.
                 let is_trusted = verdict == Verdict::Accepted;
                 let value_ts = if is_trusted { header.value_ts.as_ref() } else { None };
                 requests.on_message(&mut cx, sender, message, value_ts);
@@ -962,9 +985,9 @@ impl Session {
         let is_fresh = arrived_at.is_some() && self.replicas.is_current_round(round);
         // A recovering member has not yet compared its clock with those of its peers, so we use its time only
         // if we have no other member's.
-        let has_better_time = status.recovering && self.clock.follows_members();
+        let prefers_own_time = status.recovering && self.clock.follows_members();
         if is_fresh
-            && !has_better_time
+            && !prefers_own_time
             && let Some(time_ms) = status.time_ms
         {
             self.clock.on_status(now, time_ms);
@@ -1015,7 +1038,7 @@ impl Session {
             self.send(self.subscription.poll_codec(codec), to, &Packet::Poll(poll));
         }
 
-        let is_lost = self.report_loss_by_restore() || self.are_dependencies_unreachable(now);
+        let is_lost = self.convert_restored_refusals() || self.poll_dependency_check(now);
         if is_lost {
             // This calls `advance` again, with a session that has no dependencies left to lose.
             self.start_over(now);
@@ -1035,14 +1058,16 @@ impl Session {
     /// Turns each [`Refusal::Restored`] into [`ClientError::SessionLost`], if the session is
     /// [`SessionKind::Own`]. That refusal means that a restore has lost some dependencies for good. Returns
     /// whether there was any.
-    fn report_loss_by_restore(&mut self) -> bool {
-        // The other kinds have their dependencies from a token, whose owner must learn why it is refused.
+    fn convert_restored_refusals(&mut self) -> bool {
+        // The caller of any other session decides itself whether to drop the dependencies, and so must learn
+        // why they are refused.
         if self.kind() != SessionKind::Own {
             return false;
         }
 
         let mut is_lost = false;
-        for completion in self.requests.completions().chain(self.subscription.own_completions()) {
+        for completion in self.requests.completions().chain(self.subscription.session_completions())
+        {
             if matches!(completion.result, Err(ClientError::Refused(Refusal::Restored))) {
                 completion.result = Err(ClientError::SessionLost { may_take_effect: false });
                 is_lost = true;
@@ -1053,8 +1078,8 @@ impl Session {
 
     /// Begins or continues the search for a replica with the session's dependencies, if an operation may be
     /// blocked on them. Returns true if there is none, so that the session must start over.
-    fn are_dependencies_unreachable(&mut self, now: Duration) -> bool {
-        if self.replicas.take_dependency_check() {
+    fn poll_dependency_check(&mut self, now: Duration) -> bool {
+        if self.replicas.take_dependency_check_request() {
             self.begin_dependency_check();
         }
 
@@ -1130,6 +1155,7 @@ impl Session {
         poll.last_key = resume_point.last_key;
         poll.proof = proof;
 
+        // A replica signs the token in a cursor as a whole, so it has a single claim.
         let mut claims = cursor.session().claims(self.setup.codec)?;
         Ok(claims.pop())
     }
@@ -1209,7 +1235,7 @@ struct Source {
     contact: Contact,
     /// The name that the replica gives itself.
     name: MemberName,
-    /// `None` if the header has no secret, so that there is nothing to verify tokens with.
+    /// `None` for a read replica that has no data yet, and so does not know the secret of its cluster.
     issuer: Option<Issuer>,
 }
 
@@ -1224,13 +1250,14 @@ fn is_usable(packet: &Packet, verdict: Verdict) -> bool {
     match verdict {
         Verdict::Accepted => true,
         Verdict::Outdated => false,
-        // A request that was sent before the session merged a token with lost updates must still get its
-        // reply. Only statuses are dropped, so that the session does not catch up.
+        // The session has merged a token with lost updates. Drop statuses, so that it does not catch up. The
+        // requests that it has sent before must still get their replies.
         Verdict::Refuted(Refusal::Restored) => {
             !matches!(packet, Packet::Status(..) | Packet::Relay(_))
         }
-        // The sender's timestamps may mean nothing to this session, but a refusal still ends its request. The
-        // reply to a poll can be such a refusal.
+        // The sender's timestamps may mean nothing to this session, but a refusal still ends its request.
+        // Every reply to a poll passes, because only the subscription can tell whether it is a refusal. The
+        // token in a notification is verified like any other.
         Verdict::NeedsLosses | Verdict::Refuted(_) => {
             matches!(packet, Packet::Message(Message::Refused { .. }) | Packet::PollReply { .. })
         }
@@ -1243,7 +1270,8 @@ fn entry_count_in(packet: &Packet, codec: Codec) -> Option<usize> {
     match packet {
         // A status reports the lag of each entry, unless it reports none.
         Packet::Status(_, status) if !status.lag.is_empty() => Some(status.lag.len()),
-        // The timestamp in a reply gives only a lower bound, so it matters only if it is longer than expected.
+        // The timestamp in a reply gives only a lower bound, so it matters only if it is longer than
+        // expected.
         Packet::Message(Message::UpdateReply { ts, .. } | Message::QueryReply { ts, .. })
             if ts.len() > usize::from(codec.membership.replicas) =>
         {

@@ -758,7 +758,7 @@ impl Replicas {
     }
 
     /// Returns whether [`Replicas::request_dependency_check`] was called since the last call.
-    pub fn take_dependency_check(&mut self) -> bool {
+    pub fn take_dependency_check_request(&mut self) -> bool {
         std::mem::take(&mut self.needs_dependency_check)
     }
 

@@ -11,7 +11,8 @@
 //!    slow consumer causes no backlog.
 //! 2. **Polling.** The poll goes to the fastest replica that the session's [`Route`] allows. If no
 //!    notification arrives in time, that replica is *penalised*, so that others count as faster, and the next
-//!    attempt begins. After the session's timeout, the waiting operations fail, but the cursor stays.
+//!    attempt begins. Once the attempts exceed the session's timeout, the waiting operations fail, but the
+//!    cursor stays.
 //! 3. **Delivery.** A notification advances the cursor and ends all waiting operations. The subscription is
 //!    idle until the caller has taken the notification and waits again. A *progress notification* has no news
 //!    but the cursor, so most of these are skipped, and polling continues.
@@ -178,10 +179,11 @@ impl Subscription {
     pub fn stop(&mut self) {
         self.state = None;
         self.notifications.clear();
+        self.is_session_lost = false;
     }
 
-    /// Makes the next wait fail with [`ClientError::SessionLost`], and restarts the subscription at the empty
-    /// timestamp `zero`.
+    /// Makes sure that one wait fails with [`ClientError::SessionLost`]. Restarts the subscription at the
+    /// empty timestamp `zero`, unless it is resumed and has had no notification yet.
     pub fn on_session_lost(&mut self, zero: &Timestamp) {
         // A cursor from the caller is not part of the session yet, so it survives the loss.
         if let Some(state) = &self.state
@@ -197,7 +199,7 @@ impl Subscription {
             self.start(from_scratch, None);
         }
 
-        // If the refusal of a poll has revealed the loss, the result of that wait already reports it.
+        // Report the loss only once. If the refusal of a poll has revealed it, that wait has already failed.
         let is_reported = self
             .completions
             .iter()
@@ -207,7 +209,7 @@ impl Subscription {
 
     /// Returns the results that the caller has not taken yet. Returns nothing while the subscription is at a
     /// cursor passed in by the caller, because errors then concern that cursor and not the session.
-    pub fn own_completions(&mut self) -> impl Iterator<Item = &mut Completion> {
+    pub fn session_completions(&mut self) -> impl Iterator<Item = &mut Completion> {
         let count = match &self.state {
             Some(state) if state.resumed.is_none() => self.completions.len(),
             _ => 0,
@@ -220,13 +222,15 @@ impl Subscription {
         self.state.is_some()
     }
 
-    /// Returns the codec for the poll, whose header names the cluster and the timeline of its cursor.
+    /// Returns the codec for the poll, whose header tells the replica to which cluster and timeline the
+    /// cursor belongs, so that it can refuse a foreign or lost one.
     pub fn poll_codec(&self, session_codec: Codec) -> Codec {
         let Some(PollState { resumed: Some(claim), .. }) = &self.state else {
             return session_codec;
         };
 
-        // The session has not merged this cursor yet, so its codec does not describe it.
+        // The session has not merged this cursor yet, so its codec does not describe it. But a session that
+        // already belongs to a cluster names that one, because it must not read from any other.
         Codec {
             identity: session_codec.identity.or(Some(claim.identity())),
             timeline: claim.timeline(),
@@ -347,6 +351,7 @@ impl Subscription {
         {
             // Later requests of the session must not read older data than the subscriber has seen.
             if merge_token(cx, served.notification.cursor.session()).is_err() {
+                // The session cannot combine this token with those that it has, so it cannot continue.
                 return Err(ClientError::Refused(Refusal::UnknownSession));
             }
 
@@ -365,7 +370,7 @@ impl Subscription {
 impl PollState {
     /// Decodes a reply. Fails if it contains an error that a retry cannot cure.
     ///
-    /// Returns `None` if the reply is malformed, or a refusal that another replica may not repeat. The
+    /// Returns `None` if the reply is damaged, or is a refusal that another replica may not repeat. The
     /// attempt then runs into its deadline, as if no reply had come.
     fn read_reply(
         &mut self,
@@ -394,6 +399,8 @@ impl PollState {
             }
         };
 
+        // An unreadable answer means that the service has other types, so every replica would send the same.
+        // A cursor does not depend on the service, so only this reply is bad.
         let notification = Notification::decode(cx.setup.codec.service, rest)
             .map_err(ClientError::UnreadableAnswer)?;
         let Ok((resume_point, proof)) = notification.cursor.open(cx.setup.codec) else {
@@ -475,6 +482,7 @@ impl PollState {
     /// Fails if the session's tokens were rejected, or if no replica has served the subscription within the
     /// session's timeout.
     fn keep_polling(&mut self, cx: &mut SessionParts<'_>) -> Result<Step, ClientError> {
+        // A verified session keeps polling, because a stray replica of another cluster refutes it too.
         if let Some(reason) = cx.verifier.refutation()
             && !cx.verifier.is_verified()
         {
@@ -508,14 +516,14 @@ impl PollState {
         // The replica may have moved to another address, or left the cluster.
         cx.replicas.request_lookup();
 
-        // `failures` does not include this attempt yet. So one failure does not count, because the caller may
-        // not have waited for the reply to the first attempt.
-        if poll_timeout(cx) * self.failures > cx.setup.give_up_after {
+        // The first timeout does not count, because the caller may have been away during that attempt.
+        let time_spent = poll_timeout(cx) * self.failures;
+        if time_spent > cx.setup.give_up_after {
             return Err(self.give_up(cx.replicas));
         }
 
-        // The replica may hold the poll because it lacks updates that the cursor covers. Only statuses from
-        // after the first failure can show that.
+        // The replica may hold the poll because it lacks updates that the cursor covers. Only new statuses
+        // can show that, so the first failure discards the old ones.
         if self.poll.ts.weight() > 0 {
             if self.failures == 0 {
                 cx.replicas.forget_statuses();

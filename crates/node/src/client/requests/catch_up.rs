@@ -4,7 +4,8 @@
 //! An update replaces only the values that its session has seen. A new session has seen nothing, so its first
 //! `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks the members of
 //! its site for their timestamps, and adopts the most recent one. This costs one local round trip. If the
-//! service sets `REPLACES_LATEST`, each later update also catches up, but only with the nearest replica.
+//! service sets `REPLACES_LATEST`, later updates also catch up, but only with the nearest replica, and only
+//! if they cannot be checked instead (`checked_updates.rs`).
 //!
 //! # Phases
 //!
@@ -19,6 +20,9 @@
 //! *late*: it fixes the target with the statuses that it has, and settles for the best replica among them. If
 //! none can serve the request, it keeps asking until the operation times out.
 //!
+//! The phases must agree on the replicas. Any that `is_awaited` must also be one that `is_worth_asking`, or
+//! every catch-up would be late. And only one that has been asked can be selected.
+//!
 //! # Terms
 //!
 //! - A *status* is a replica's report about itself and its peers. Its `replica_ts` stands for the updates
@@ -30,8 +34,8 @@
 //!   *quorum*, which is a majority of the members.
 //! - The session's [`Route`] either lets it choose the fastest replica, or *pins* it to one. A pinned session
 //!   may have no connection to the others. Its member is then the *relay* for their statuses.
-//! - A replica that has timed out or refused a request is *penalised*, so that others count as faster. Read
-//!   replicas are *avoided* while one of them is known to have updates that no member can get.
+//! - A replica that has timed out or is unable to serve us is *penalised*, so that others count as faster.
+//!   Read replicas are *avoided* while one of them is known to have updates that no member can get.
 
 use crate::{
     client::{ClientError, Contact, Replicas, Route, SessionParts},
@@ -43,7 +47,7 @@ use chinwag_proto::{
 };
 use std::time::Duration;
 
-/// How often a session asks again while it waits for a replica to apply the target.
+/// The shortest interval at which a session asks again while it waits for a replica to apply the target.
 const ASK_AGAIN_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The interval between status requests grows with the time that a catch-up has taken, up to this limit.
@@ -68,8 +72,8 @@ pub(super) struct CatchUp {
     /// The updates that the session had seen when the catch-up began.
     seen: Timestamp,
     began_at: Duration,
-    /// The earliest time at which the catch-up can be late. Each poll adds two round trips to it, because
-    /// their length may be unknown at the beginning.
+    /// The catch-up is late two round trips after this time. They are not included, because their length may
+    /// be unknown at the beginning.
     late_at_min: Duration,
     /// When to send the next status requests.
     ask_at: Duration,
@@ -119,9 +123,9 @@ struct Candidate {
 /// The fields are in the order of their importance, because the derived comparison goes from top to bottom.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// A replica with a full disk refuses updates.
+    /// A replica with a full disk refuses updates, and its answers become stale.
     has_disk_space: bool,
-    /// The opposite of [`CatchUp::is_cut_off`].
+    /// False if the session [`CatchUp::should_not_depend_on`] this replica, and may use another one.
     is_connected: bool,
     has_applied_target: bool,
     /// Whether the replica has logged all updates that the session has seen.
@@ -270,17 +274,19 @@ impl CatchUp {
         }
 
         let only_replica = self.only_replica_to_ask(cx, is_late);
+        // Ask often only if gossip is about to bring the target. It cannot bring unreachable dependencies.
         let awaits_gossip = self.target.is_some() && !lacks_dependencies;
         let mut interval =
             if awaits_gossip { ASK_AGAIN_INTERVAL } else { cx.setup.retry_after / 2 };
-        // Frequent requests would further delay replicas that are slow because they are busy. Waiting for a
-        // single busy one sends nothing, though, and a backoff would only hide its death for longer.
+        // Frequent requests would further delay replicas that are slow because they are busy. But while we
+        // wait for a single busy one, `Replicas` drops our duplicates, and a backoff would only hide its
+        // death.
         if only_replica.is_none() {
             interval = interval.max(self.backoff(cx.now));
         }
         self.ask_at = cx.now + interval;
 
-        // If our request for the cluster's configuration was lost, any status reply triggers its retry.
+        // Our request for the cluster's configuration may be lost, and only a reply triggers its retry.
         let needs_configuration = is_late && cx.replicas.directory().is_outdated();
         // With a target, we wait for timestamps to advance, which only new statuses can show.
         let needs_new_statuses = self.target.is_some() || needs_configuration;
@@ -300,6 +306,7 @@ impl CatchUp {
     fn only_replica_to_ask(&self, cx: &SessionParts<'_>, is_late: bool) -> Option<Contact> {
         let asked_first = self.asked_first?;
         if self.target.is_some() {
+            // We now wait for gossip, which can reach any replica first.
             return None;
         }
 
@@ -347,8 +354,8 @@ impl CatchUp {
             return true;
         }
 
-        // Ask the preferred replica at least once. A read replica in this process knows the configuration
-        // even after all members in the config file have left.
+        // Ask the preferred replica at least once. It may be the read replica in this process, which knows
+        // the configuration even after all members in the config file have left.
         if replicas.preferred() == Some(replica) && !replicas.directory().has_answered(replica) {
             return true;
         }
@@ -362,7 +369,7 @@ impl CatchUp {
             Route::Fastest => {
                 let may_be_fastest = !replicas.is_measured(replica)
                     || replicas.fastest(replicas.directory().in_use()) == Some(replica);
-                // An avoided read replica counts as slow, but it is better than no replica.
+                // An avoided read replica is never the fastest, but we ask it as a last resort.
                 may_be_fastest || replicas.is_avoided(replica)
             }
         }
@@ -446,14 +453,15 @@ impl CatchUp {
     fn fix_target(&mut self, now: Duration, replicas: &Replicas) {
         assert!(self.target.is_none(), "the target of a catch-up is fixed only once");
 
-        // A late catch-up can be without any status. It must then keep its timers, so that the backoff grows.
+        // Even a late catch-up has no target without a status. An empty one would also reset the backoff.
         if replicas.statuses().next().is_none() {
             return;
         }
 
         let mut updates = replicas.directory().membership().zero();
         for (replica, status) in replicas.statuses() {
-            if self.is_cut_off(replicas, replica, status) || self.is_out_of_scope(replicas, replica)
+            if self.should_not_depend_on(replicas, replica, status)
+                || self.is_out_of_scope(replicas, replica)
             {
                 continue;
             }
@@ -485,14 +493,15 @@ impl CatchUp {
         match nearest_status.links.iter().find(|link| link.peer == id) {
             // The status of a slow member would delay the session like that of a distant one.
             Some(link) => link.is_distant || link.is_slow,
-            // The distance is unknown, so the replica counts as near, unless neither of us hears from it.
+            // The distance is unknown, so the replica counts as near, unless neither the nearest replica nor
+            // this session hears from it.
             None => reports_unreachable(nearest_status, id) && replicas.status(replica).is_none(),
         }
     }
 
-    /// Returns whether a replica may have updates that the members cannot get, so that the session should not
-    /// come to depend on them.
-    fn is_cut_off(&self, replicas: &Replicas, replica: Contact, status: &Status) -> bool {
+    /// Returns whether the session should stay clear of a replica's updates, because the other members may be
+    /// unable to get them.
+    fn should_not_depend_on(&self, replicas: &Replicas, replica: Contact, status: &Status) -> bool {
         // Updates that only a read replica has would block every update of the session.
         if replicas.is_avoided(replica) {
             return true;
@@ -526,7 +535,8 @@ impl CatchUp {
     /// Returns the result of the catch-up, or `None` if it has to wait.
     fn select(&self, now: Duration, replicas: &Replicas, is_late: bool) -> Option<CaughtUp> {
         let target = self.target.as_ref()?;
-        // Wait for the configuration if the id to which the session is pinned may mean another replica.
+        // If the config file numbers the replicas wrongly, the pinned id may mean another replica. Wait for
+        // the real configuration.
         if replicas.is_route_unsure() {
             return None;
         }
@@ -568,11 +578,11 @@ impl CatchUp {
         }
 
         // A session that may use only this replica would wait in vain for a better one.
-        let is_connected =
-            replicas.pinned_replica().is_some() || !self.is_cut_off(replicas, replica, status);
+        let is_connected = replicas.pinned_replica().is_some()
+            || !self.should_not_depend_on(replicas, replica, status);
 
         let has_applied_target = status.value_ts.covers(&target.updates);
-        let has_reached_target = match status.panic.as_deref() {
+        let is_done_waiting = match status.panic.as_deref() {
             // After this panic of its service, the replica never applies all that it has logged.
             Some(PanicReport::Blocked { .. }) => status.replica_ts.covers(&target.updates),
             _ => has_applied_target,
@@ -580,7 +590,7 @@ impl CatchUp {
 
         // We want a replica that can serve the request immediately. But a late catch-up takes what it can
         // get, because an update in the target may wait forever for one that is lost.
-        let is_ready = is_connected && has_reached_target;
+        let is_ready = is_connected && is_done_waiting;
         if !is_ready && !is_late {
             return None;
         }
@@ -633,6 +643,7 @@ impl CatchUp {
     /// others.
     fn penalise_silent(&self, replicas: &mut Replicas, is_late: bool) {
         for replica in replicas.directory().in_use().collect::<Vec<_>>() {
+            // `asked_first` is still set only if that replica has not answered.
             let was_overtaken = self.asked_first == Some(replica);
             let has_timed_out = is_late && self.is_awaited(replicas, replica);
             if was_overtaken || has_timed_out {

@@ -7,7 +7,8 @@
 //!    replica's applied updates to the session's dependencies (`catch_up.rs`), or may only ask for statuses
 //!    (`status_round.rs`).
 //! 2. **The held requests,** in a shared session, while too many requests are in flight or while an earlier
-//!    update is abandoned. An update is *abandoned* if its caller has given up while it may still take effect.
+//!    update is abandoned. An update is *abandoned* if its caller has given up while it may still take
+//!    effect.
 //! 3. **The dispatcher,** until a reply arrives. `attempts.rs` has the retry timer and the backoff of one
 //!    request, and `attempts_table.rs` indexes these timers.
 //!
@@ -1067,7 +1068,7 @@ impl Requests {
             }
         }
 
-        // A persistent update must not end while it may still take effect.
+        // A persistent update must not end while the dispatcher would keep retrying it.
         failed.retain(|&id| {
             let must_continue =
                 self.open[&id].kind == Kind::Persistent && self.dispatcher.must_retry(id);
