@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Checks the files in this folder with validators from PyPI and Prometheus. Then it starts one replica as a
-# container does, uses its API, and checks the metrics that the alerts rely on. It needs no container engine.
+# Checks GitHub's workflows with actionlint, and the files in this folder with validators from PyPI and
+# Prometheus. Then it starts one replica as a container does, uses its API, and checks the metrics that the
+# alerts rely on. It needs no container engine.
 set -euo pipefail
 cd "$(dirname "$0")"
 ../scripts/install.sh curl=curl promtool=prometheus
@@ -11,6 +12,20 @@ end() {
   rm -rf "$work"
 }
 trap end EXIT
+
+tools=$(dirname "$PWD")/target/tools/actionlint
+PATH=$PATH:$tools/bin
+if ! command -v actionlint >/dev/null; then
+  command -v micromamba >/dev/null ||
+    { echo "actionlint is missing. Install it, or micromamba, which gets it from conda-forge." >&2; exit 1; }
+  micromamba create -qy -p "$tools" -c conda-forge actionlint=1.7.12
+fi
+actionlint ../.github/workflows/*
+if sed 's/needs: build/needs: built/' ../.github/workflows/release.yml | actionlint - >/dev/null; then
+  echo "actionlint does not notice a job that needs an unknown one" >&2
+  exit 1
+fi
+echo "The workflows: pass actionlint"
 
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check \

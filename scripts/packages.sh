@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds the crates, the Python package and the npm package, and checks their metadata. Then installs each in
-# an empty directory, and runs the example of its README against a real cluster. Last, it builds the
-# Debian package, and follows the book with it. It publishes nothing.
+# Builds the crates, the files of a release, the Python package and the npm package, and checks their
+# metadata. Then installs each in an empty directory, and runs the example of its README against a real
+# cluster. Last, it follows the book with the Debian package. It publishes nothing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 scripts/install.sh jq=jq npm=nodejs,npm python3=python3
@@ -16,12 +16,22 @@ export PIP_QUIET=1 PIP_DISABLE_PIP_VERSION_CHECK=1
 
 work=$(mktemp -d)
 cluster=
-end() {
-  [[ -z $cluster ]] || { kill "$cluster" && wait "$cluster"; } || true
-  rm -rf "$work"
-}
-trap end EXIT
+trap 'stop_cluster; rm -rf "$work"' EXIT
 trap 'echo "$0: line $LINENO failed" >&2' ERR
+
+# Starts a cluster in the current directory with the program $1, and sets `url` to the address of its API.
+start_cluster() {
+  mkfifo started
+  "$1" cluster --json >started &
+  cluster=$!
+  read -r started <started
+  url=$(jq -r '.replicas[0].api | rtrimstr("/v1")' <<<"$started")
+}
+
+stop_cluster() {
+  [[ -z $cluster ]] || { kill "$cluster" && wait "$cluster"; } || true
+  cluster=
+}
 
 # Checks the licences and the README of the unpacked package in directory $1. A registry shows the README
 # without the repository, so relative links would lead nowhere.
@@ -39,6 +49,15 @@ example() {
 }
 
 grep -q "^## $version" CHANGELOG.md
+
+echo "A tag that differs from the versions"
+if scripts/release.sh v0.0.0 2>"$work/refusal"; then
+  echo "scripts/release.sh has accepted the tag v0.0.0" >&2
+  exit 1
+fi
+for file in Cargo.toml pyproject.toml package.json; do
+  grep -F "$file has the version $version," "$work/refusal"
+done
 
 echo "The crates"
 jq -r 'select([.description, .license, .readme, .rust_version, .keywords[0], .categories[0]] | all | not)
@@ -70,12 +89,28 @@ cp "$root/Cargo.lock" .
 cargo build --quiet --workspace --target-dir "$target/unpacked"
 
 programs=$target/unpacked/debug
-mkfifo started
-"$programs/chinwag" cluster --json >started &
-cluster=$!
-read -r started <started
-url=$(jq -r '.replicas[0].api | rtrimstr("/v1")' <<<"$started")
+start_cluster "$programs/chinwag"
 "$programs/example" | grep open
+
+echo "The program, installed from the repository"
+cd "$root"
+cargo install --locked --path crates/cli --quiet --root "$work/installed"
+cd "$work/rust"
+"$work/installed/bin/chinwag" --version | grep -F "chinwag $version"
+"$work/installed/bin/chinwag" query --fresh get door | grep open
+stop_cluster
+
+echo "The files of a release"
+# This reuses the release build of `cargo install`.
+"$root/scripts/release.sh" "v$version"
+cp -r "$target/dist" "$work/download"
+cd "$work/download"
+sha256sum --check ./*.tar.gz.sha256 ./*.deb.sha256
+# The examples of both clients use this cluster, as their users do who have no Rust.
+mkdir "$work/archive"
+cd "$work/archive"
+tar --extract --file "$work"/download/*.tar.gz
+start_cluster "chinwag-$version-linux-$(uname -m)/chinwag"
 
 echo "The Python package"
 mkdir "$work/python"
@@ -106,20 +141,11 @@ check_files node_modules/chinwag
 node_modules/.bin/tsc --strict --target es2022 --module nodenext example.ts
 node example.js | grep doors/front
 
-echo "The program, installed from the repository"
-cd "$root"
-cargo install --locked --path crates/cli --quiet --root "$work/installed"
-cd "$work/rust"
-"$work/installed/bin/chinwag" --version | grep -F "chinwag $version"
-"$work/installed/bin/chinwag" query --fresh get door | grep open
-
 echo "The Debian package"
 cd "$root"
-# This reuses the release build of `cargo install`.
-packaging/debian/build.sh
 if [[ $(id -u) == 0 ]]; then
   scripts/install.sh ip=iproute2 curl=curl useradd=passwd /bin/kill=procps
-  python3 -B scripts/book/machines.py "$target/debian/chinwag.deb"
+  python3 -B scripts/book/machines.py "$work"/download/*.deb
 else
   echo "!!! SKIPPED: the Debian package was NOT installed, because that needs root" >&2
 fi
