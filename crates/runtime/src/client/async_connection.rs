@@ -170,6 +170,13 @@ impl AsyncConnection {
         self.interrupt(|session, now| session.restart(now, self.id));
     }
 
+    /// Returns whether the connection's task has ended, so that every request fails with
+    /// [`ClientError::Stopped`].
+    #[cfg(feature = "http")]
+    pub(crate) fn is_stopped(&self) -> bool {
+        self.driver.lock().is_stopped
+    }
+
     /// Applies `change`, which aborts the session's open operations, and wakes their callers.
     fn interrupt(&self, change: impl FnOnce(&mut Session, Duration)) {
         let mut state = self.driver.lock();

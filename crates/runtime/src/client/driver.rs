@@ -39,7 +39,7 @@ pub(super) struct State {
     /// that most requests need neither reset it nor wake the task.
     wake_at: Option<Duration>,
     /// True once the task has ended, for example because its runtime has shut down.
-    is_stopped: bool,
+    pub is_stopped: bool,
 }
 
 /// Wakes the task of a [`Driver`].

@@ -119,6 +119,10 @@ impl Reusable for PooledConnection {
     fn restart(&mut self) {
         AsyncConnection::restart(self);
     }
+
+    fn is_stopped(&self) -> bool {
+        AsyncConnection::is_stopped(self)
+    }
 }
 
 /// A borrowed session, which starts without dependencies. Dropping it returns it to the pool.

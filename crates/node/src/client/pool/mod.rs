@@ -33,6 +33,11 @@ pub const ANSWER_TIMEOUT: Duration = REQUEST_TIMEOUT;
 pub trait Reusable {
     /// Begins a new session that has seen nothing, and ignores all replies to earlier sessions.
     fn restart(&mut self);
+
+    /// Returns whether the connection can no longer run operations, for example because its task has ended.
+    fn is_stopped(&self) -> bool {
+        false
+    }
 }
 
 /// The idle sessions of a server. They are reused because every replica keeps state for each client
@@ -53,9 +58,14 @@ impl<C: Reusable> Pool<C> {
     /// Returns an idle session, reset so that nothing of its earlier users remains. If there is none, the
     /// caller must open a new one.
     pub fn lend(&mut self) -> Option<C> {
-        let mut connection = self.idle.pop()?;
-        connection.restart();
-        Some(connection)
+        while let Some(mut connection) = self.idle.pop() {
+            // A stopped connection would fail this request at once, come back, and fail the next one too.
+            if !connection.is_stopped() {
+                connection.restart();
+                return Some(connection);
+            }
+        }
+        None
     }
 
     /// Takes a session back, however its request has ended.

@@ -94,6 +94,28 @@ fn server_serves_the_api_until_it_stops() {
 }
 
 #[test]
+fn session_whose_task_has_ended_is_not_reused() {
+    let (mut server, _directory) = create("api_tokens = 'tokens'");
+    let app = server.api_router().unwrap();
+    let stop = server.stop_flag();
+    let running = thread::spawn(|| server.run());
+
+    // The task of a pooled session ends with the runtime of its first request.
+    let statuses = [(); 2].map(|()| {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+        let request = Request::put("/v1/kv/door")
+            .header("Host", "localhost")
+            .header("Authorization", format!("Bearer {TOKEN}"));
+        let response = app.clone().oneshot(request.body(Body::from("open")).unwrap());
+        runtime.block_on(response).unwrap().status().as_u16()
+    });
+
+    assert_eq!(statuses, [200, 200]);
+    stop.store(true, Ordering::Relaxed);
+    running.join().unwrap().unwrap();
+}
+
+#[test]
 fn mounted_routers_serve_below_any_path() {
     let (server, _directory) = create("api_tokens = 'tokens'");
 
