@@ -178,7 +178,7 @@ fn writes_replace_the_latest_values_or_those_of_their_context() {
 
 #[test]
 fn guarded_write_takes_effect_only_during_its_lease() {
-    let plan = plan("service store\nlease_ms 1000\nholders 3");
+    let plan = plan("service store\nlease_ms 1000\nholders 3\nfaults_end_ms 30000");
 
     assert_passes_with(&plan, &[Feature::GuardedWrite, Feature::LateGuardedWrite]);
     #[cfg(feature = "seeded-bugs")]
