@@ -515,7 +515,7 @@ impl ReplicaDirectory {
         self.adopt(&KnownConfiguration { issuer, configuration: Arc::new(configuration) });
     }
 
-    /// Adopts a configuration, unless this session knows a later one, or one of another cluster.
+    /// Adopts a configuration if this session knows none yet, or an earlier one of the same cluster.
     pub fn adopt(&mut self, new: &KnownConfiguration) {
         if self.known.as_ref().is_some_and(|known| !new.is_after(known)) {
             return;

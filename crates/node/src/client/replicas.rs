@@ -47,8 +47,8 @@ const UNKNOWN_RESPONSE_TIME: Duration = Duration::from_millis(500);
 /// updates may not have arrived at the other replica yet.
 const STICKINESS: u32 = 2;
 
-/// A request leaves a replica with a slow disk if another member is this many times faster. The other one
-/// starts from the beginning, and may slow down too once it gets the load.
+/// A request leaves a replica with a slow disk only if another member is this many times faster. The factor
+/// is high because the request starts anew there, and that member may slow down too under the load.
 const SLOW_DISK_LEFT_FROM: u32 = 4;
 
 /// The replicas that a client uses.
@@ -80,7 +80,8 @@ pub(super) struct Replicas {
     current: Option<Contact>,
     /// A replica that counts as the fastest while it answers.
     preferred: Option<Contact>,
-    /// The replica that gets the next request, because it has applied all dependencies of the request.
+    /// The replica that a catch-up has selected, because it has applied the session's dependencies. The next
+    /// [`Replicas::select`] uses it up, even if that is for another request or for a retry.
     first_choice: Option<Contact>,
     /// Whether requests wait for the first status, because no replica has answered yet.
     is_searching: bool,
@@ -521,8 +522,8 @@ impl Replicas {
     /// Returns whether a message that has had no reply for the time `waited` is only waiting for its turn at
     /// a busy replica. Its timeout then says nothing, and must cause no further message.
     ///
-    /// A session that has a choice does not wait for a replica that may be dead, or whose disk is much slower
-    /// than another member.
+    /// A session that has a choice does not wait for a replica that may be dead. Nor does it wait for a slow
+    /// disk if another member is much faster.
     pub fn is_queued_at(&self, replica: Contact, waited: Duration) -> bool {
         let link = self.link(replica);
         if !link.may_be_queued(waited) {
@@ -638,7 +639,7 @@ impl Replicas {
         match self.fastest(alternatives.into_iter()) {
             // Exceed the better member's cost, which can still include a penalty from an earlier failure.
             Some(better) => self.stats[isolated.index()].penalty = self.cost(better) + PENALTY_MIN,
-            // The statuses may be missing or old. New ones can show an alternative to the next call.
+            // The statuses may be missing or old. With new ones, the next call may find an alternative.
             None => self.request_all_statuses(),
         }
     }

@@ -27,8 +27,8 @@ pub struct ClientSetup {
     /// replicas. `None` stands for a host name that is not resolved yet. The session discovers the current
     /// members by itself.
     pub replicas: Vec<Option<SocketAddr>>,
-    /// The member through which alone the session reaches the cluster, if any. That member serves all
-    /// requests and asks its peers for their status. All of `replicas` must then be its address.
+    /// If set, the session reaches the cluster only through this member, which serves all requests and asks
+    /// its peers for their status. All of `replicas` must then be its address.
     pub bound_member: Option<ReplicaId>,
 
     /// How long to wait for a reply before asking another replica. Further retries back off exponentially.
@@ -43,8 +43,10 @@ pub struct ClientSetup {
     /// What the session does if no reachable replica can get the updates that it has seen.
     pub kind: SessionKind,
     /// Whether several callers may use the session concurrently, so that a request does not wait for the
-    /// replies to earlier ones. It still waits for an update with an unknown outcome, except that queries and
-    /// causal updates never wait for an ordered update.
+    /// replies to earlier ones.
+    ///
+    /// A request still waits for an update with an unknown outcome, as long as the session retries that
+    /// update. Queries and causal updates do not wait for an ordered one, unless they follow a flush.
     pub is_shared: bool,
     /// Whether the session asks all replicas for their status, and sends its first request to the one that
     /// answers first. This costs one round trip to the nearest replica. Otherwise the session derives its
@@ -94,9 +96,9 @@ impl ClientSetup {
         Self { builds_on_latest: false, replaces_latest: false, ..self }
     }
 
-    /// Adapts the settings to a session with a single caller, who decides everything else: each request
-    /// follows the reply to the previous one, nothing precedes the first request, the timeout is exact, and
-    /// the session never drops its dependencies.
+    /// Adapts the settings to a session with a single caller. Each request follows the reply to the previous
+    /// one, the timeout is exact, and the session never drops its dependencies. It does not search for the
+    /// nearest replica, and catches up only if [`ClientSetup::replaces_latest`] requires it.
     ///
     /// Posted updates are sent by such a session, because they must take effect in their order.
     pub fn sequential(self) -> Self {

@@ -1,5 +1,5 @@
 //! Decides whether the tokens of a session were issued by the cluster that answers it. `wire/token.rs` has
-//! the format of tokens, and `requests/` holds requests back until their dependencies are verified.
+//! the format of tokens, and `requests/` defers requests until their dependencies are verified.
 //!
 //! A session token consists of *claims*: timestamps that are signed with the cluster's secret. Each reply
 //! contains that secret. A session that already knows it verifies a token immediately, and otherwise keeps
@@ -19,7 +19,7 @@ use chinwag_proto::{
 };
 use std::time::Duration;
 
-/// Maximum number of tokens that a session keeps until a replica answers. Each takes less than 300 bytes.
+/// Maximum number of claims that a session keeps until a replica answers. Each takes less than 300 bytes.
 const UNVERIFIED_TOKENS_MAX: usize = 1_024;
 
 /// For this long after a member's reply, a session ignores earlier timelines, even if it has no dependencies.
@@ -143,7 +143,7 @@ impl TokenVerifier {
     }
 
     /// Admits the updates that another session of this process has seen with `issuer`. Returns false if they
-    /// belong to another cluster.
+    /// belong to another cluster, or if too many claims are waiting.
     pub fn adopt(&mut self, issuer: Issuer, other_ts: &Timestamp, seen: &Timestamp) -> bool {
         if self.evaluate(issuer, seen) == Verdict::Accepted
             && self.may_merge(issuer, other_ts, seen)
@@ -224,7 +224,7 @@ impl TokenVerifier {
             Verdict::Outdated => return verdict,
             Verdict::Accepted => self.accept(issuer),
             Verdict::NeedsLosses => self.refutation = None,
-            // The loss is final, so no later timestamp may hide it.
+            // The loss is final. Keep the timestamp as a claim, so that no later merge can hide the loss.
             Verdict::Refuted(Refusal::Restored) => {
                 self.keep_own_claim(seen);
                 self.refutation = Some(Refusal::Restored);
@@ -295,7 +295,7 @@ impl TokenVerifier {
         self.issuer
     }
 
-    /// Returns the time of the last reply of a member.
+    /// Returns the time of the last reply in which a member has named the session's issuer.
     pub fn heard_at(&self) -> Option<Duration> {
         self.heard_at
     }

@@ -33,7 +33,8 @@ const BACKOFF_FACTOR_MAX: u32 = 16;
 #[derive(Debug)]
 pub(super) struct Attempts {
     id: RequestId,
-    /// The encoded request. Each retry sends the same bytes, apart from the flag for `check`.
+    /// The encoded request. Each retry sends the same bytes, apart from the flag for `check`. Only a renewal
+    /// or a failed check replaces them.
     bytes: Vec<u8>,
     /// Whether the next copy is sent as a checked update (see `checked_updates.rs`).
     check: CheckState,
@@ -55,8 +56,9 @@ pub(super) struct Attempts {
     last_refusal: Option<Refusal>,
     /// Why the caller cannot get the reply: it is too large, or does not fit the types of this program.
     bad_reply: Option<ClientError>,
-    /// The caller has given up. Later replies say nothing about response times, because they may have
-    /// waited in the socket.
+    /// Whether the original caller has given up. A shared session then holds later requests back, even while
+    /// a flush waits for the update. A reply no longer counts as a response time, because it may have waited
+    /// in the socket.
     is_abandoned: bool,
     /// Whether the request or its reply is so large that the response time says nothing about the replica.
     is_large: bool,
@@ -156,7 +158,8 @@ impl Attempts {
     }
 
     /// Ends the round early if the request is unsent, or none of its receivers can serve it any more. Returns
-    /// true if the caller should retry now.
+    /// true if the caller should retry now. After any refusal but [`Refusal::ReadOnly`], the request waits
+    /// for its timer instead.
     pub fn end_useless_round(&mut self, is_useful: impl Fn(Contact) -> bool) -> bool {
         if !matches!(self.last_refusal, None | Some(Refusal::ReadOnly)) {
             return false;
@@ -476,7 +479,8 @@ impl Attempts {
         self.last_refusal.is_some_and(|reason| reason.ends_session() || reason.is_from_service())
     }
 
-    /// Returns whether a copy of the update was sent and not refused. It may be recorded, now or later.
+    /// Returns whether a copy of the update was sent to a member and not refused. It may be recorded, now or
+    /// later.
     ///
     /// A refused copy is not recorded later, because a connection delivers each message at most once.
     pub fn may_be_recorded(&self) -> bool {

@@ -60,7 +60,7 @@ pub(in crate::client) struct Dispatcher {
     /// One entry for each request in `state.outbox`, in the same order.
     unsent: VecDeque<Unsent>,
     /// The operation that waits for a request in flight, by the request's number. An update without one was
-    /// abandoned with an unknown outcome, and is still retried.
+    /// abandoned with an unknown outcome, and is still retried. A flush can become its new owner.
     owners: BTreeMap<u64, OperationId>,
     /// The retry state of each request in `state.in_flight`.
     attempts: AttemptsTable,
@@ -349,7 +349,8 @@ impl Dispatcher {
     /// Stops waiting for the request of an operation, and returns its error. `None` if it has no request.
     ///
     /// An update that may be recorded stays in progress, because later requests must depend on it. Any other
-    /// request is cancelled.
+    /// request is cancelled. So is an update that has expired or was refused permanently, because no retry
+    /// could succeed. Later requests can overtake such an update, even if its outcome is unknown.
     pub(super) fn give_up(
         &mut self,
         cx: &mut SessionParts<'_>,
@@ -395,7 +396,7 @@ impl Dispatcher {
         self.expired.take()
     }
 
-    /// Cancels an abandoned update. Does nothing if an operation waits for it.
+    /// Cancels an abandoned update. Does nothing if an operation waits for it, even if that is a flush.
     pub fn retract(&mut self, cx: &mut SessionParts<'_>, id: RequestId) {
         let Some(number) = self.number(id) else { return };
         if self.is_abandoned(number) {
@@ -540,7 +541,8 @@ impl Dispatcher {
             }
             let Some(attempts) = self.attempts.get_mut(number) else { continue };
 
-            // `on_refusal` has spared these replicas, but now we know that a better one is within reach.
+            // `on_refusal` gave these replicas no penalty, because they might have been the only reachable
+            // ones. Now we know of a better one.
             for isolated in attempts.receivers() {
                 cx.replicas.penalise(isolated);
             }
@@ -702,8 +704,8 @@ impl Dispatcher {
             } else if cx.replicas.route() == Route::Fastest {
                 attempts.end_useless_round(|replica| cx.replicas.is_on_route(replica))
             } else {
-                // Do not wait for the replica to which a query is bound, because `on_message` may have
-                // dropped its answer.
+                // Send a pinned query again even to the same replica, because `on_message` drops answers
+                // while the route is unsure.
                 attempts.end_useless_round(|_| false)
             };
             if must_retry {
@@ -908,7 +910,8 @@ impl Dispatcher {
         self.attempts.get_mut(self.number(id)?)
     }
 
-    /// Returns whether no operation waits for the request with this number.
+    /// Returns whether no operation waits for the request with this number. Unlike
+    /// [`Attempts::was_abandoned`], this is false while a flush waits for it.
     fn is_abandoned(&self, number: u64) -> bool {
         !self.owners.contains_key(&number)
     }
@@ -935,7 +938,7 @@ fn is_hopeless(cx: &SessionParts<'_>, attempts: &Attempts) -> bool {
         return true;
     }
 
-    // A session that is bound to one replica has no other to try. But missing dependencies may still arrive.
+    // A session that is pinned to one replica has no other to try. But missing dependencies may still arrive.
     let is_bound = cx.replicas.route() != Route::Fastest;
     is_bound && attempts.refusals() > 0 && !attempts.lacks_dependencies()
 }

@@ -64,8 +64,8 @@ pub(super) struct Requests {
     open: BTreeMap<OperationId, OpenOperation>,
     /// The deadlines in `open`, in the order of time.
     deadlines: BTreeSet<Deadline>,
-    /// The operations that have not handed a request to the dispatcher, by their identifiers. Only the first
-    /// one runs.
+    /// The operations that have not handed on a request yet, in the order of submission. Only the first one
+    /// runs, so a catch-up, a flush or a round of status requests delays all that are behind it.
     queue: VecDeque<Queued>,
     /// The queries and causal updates that have left the queue, but that the dispatcher cannot take yet.
     held: BTreeMap<OperationId, Request>,
@@ -562,8 +562,9 @@ impl Requests {
         message: Message,
         value_ts: Option<&Timestamp>,
     ) {
-        // The replica has found that a checked update lacks dependencies. We cannot correct the update
-        // without the timestamp, so we then ignore the refusal and let the timer retry.
+        // The replica has applied updates that a checked update has missed, and `value_ts` names them.
+        // Without that timestamp we cannot correct the update, so we ignore the refusal and let the timer
+        // retry.
         if let Message::Refused { id, reason: Refusal::Outdated } = message {
             if let Some(value_ts) = value_ts {
                 self.dispatcher.on_outdated(cx, replica, id, value_ts);
@@ -579,8 +580,9 @@ impl Requests {
             && self.dispatcher.awaits(*id)
         {
             if let Some(value_ts) = value_ts {
-                // If this leaves claims to verify, they must also cover the reply. The session's token
-                // would otherwise have an unsigned part, and be rejected as forged.
+                // `on_catch_up` may keep its argument as a claim to verify, so that must also cover the
+                // reply's own timestamp. The session's token would otherwise have an unsigned part, and be
+                // rejected as forged.
                 let mut learnt = value_ts.clone();
                 learnt.merge(ts);
                 cx.verifier.on_catch_up(&learnt, self.seen());
@@ -870,8 +872,9 @@ impl Requests {
         while let Some(id) = self.next_to_release() {
             let request = self.take_held(id).expect("the request is held");
 
-            // Under lasting overload, the oldest request has always almost run out of time. So we fail it if
-            // its reply would come too late, or the replica would work only for callers that have given up.
+            // Under lasting overload, the oldest request has always almost run out of time. If we sent it
+            // anyway, the replica would work only for callers that have given up. So we fail a request whose
+            // reply would come too late.
             let reply_at = cx.now + cx.replicas.response_time() * 3 / 2;
             let is_too_late = self.open[&id].deadline.is_some_and(|deadline| deadline < reply_at);
             if is_too_late {
@@ -991,7 +994,8 @@ impl Requests {
             }
         }
 
-        // If the operation has a request in the dispatcher, only that knows whether it may take effect.
+        // If the operation has a request in the dispatcher, the dispatcher's error takes precedence, because
+        // only that error says whether the request may still take effect.
         let sent_to = self.dispatcher.destinations(id);
         if let Some(request_error) = self.dispatcher.give_up(cx, id) {
             error = request_error;
