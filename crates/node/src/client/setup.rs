@@ -46,7 +46,7 @@ pub struct ClientSetup {
     /// replies to earlier ones.
     ///
     /// A request still waits for an update with an unknown outcome, as long as the session retries that
-    /// update. Queries and causal updates do not wait for an ordered one, unless they follow a flush.
+    /// update. Queries and causal updates do not wait for an ordered one.
     pub is_shared: bool,
     /// Whether the session asks all replicas for their status, and sends its first request to the one that
     /// answers first. This costs one round trip to the nearest replica. Otherwise the session derives its

@@ -161,6 +161,7 @@ impl Tasks {
             dropped_at = Some(cluster.now + 1 + wait);
         }
         self.calls.insert(id, Call { body, before: self.history.clone(), dropped_at });
+        self.notice_loss();
     }
 
     fn collect_results(&mut self, cluster: &mut Replicas, oracle: &mut Oracle) {
@@ -212,14 +213,18 @@ impl Tasks {
             (_, Err(_)) => {}
         }
 
-        // A lost session starts over, and keeps none of its promises from before.
+        self.notice_loss();
+        if before.loss_count == self.history.loss_count {
+            self.history.known.merge(&learnt.known);
+            self.history.undecided.merge(&learnt.undecided);
+        }
+    }
+
+    /// Forgets the history if the session has started over, because it keeps none of its earlier promises.
+    fn notice_loss(&mut self) {
         let loss_count = self.connection.session.loss_count();
         if loss_count != self.history.loss_count {
             self.history = History { loss_count, ..History::default() };
-        }
-        if before.loss_count == loss_count {
-            self.history.known.merge(&learnt.known);
-            self.history.undecided.merge(&learnt.undecided);
         }
     }
 }

@@ -256,7 +256,7 @@ impl Dispatcher {
             "an operation waits for several requests"
         );
         debug_assert!(
-            !in_flight.keys().any(|number| self.is_query(*number) && self.is_abandoned(*number)),
+            !in_flight.keys().any(|number| self.is_query(*number) && self.has_no_owner(*number)),
             "a query is retried although nobody waits for it"
         );
         // The converse does not hold with the seeded bugs that retry a request under another number.
@@ -313,14 +313,20 @@ impl Dispatcher {
         self.completions.pop_front()
     }
 
-    /// Lets an operation wait for the oldest abandoned update. Returns false if there is none.
-    pub(super) fn await_abandoned(&mut self, id: OperationId) -> bool {
+    /// Lets a flush wait for the oldest abandoned update. Returns false if there is none.
+    ///
+    /// `fence` is that of the service. It has no effect, so its outcome is not worth waiting for.
+    pub(super) fn await_abandoned(&mut self, id: OperationId, fence: Option<&ErasedOp>) -> bool {
         if self.number_of(id).is_some() {
             // The operation still waits for the update that an earlier call has given it.
             return true;
         }
-        let oldest = self.state.in_flight.keys().find(|number| self.is_abandoned(**number));
-        let Some(&number) = oldest else { return false };
+
+        let oldest = self.state.in_flight.iter().find(|(number, sent)| {
+            let is_fence = matches!(&sent.request, Request::Update(op) if Some(op) == fence);
+            self.has_no_owner(**number) && !is_fence
+        });
+        let Some((&number, _)) = oldest else { return false };
 
         self.owners.insert(number, id);
         if let Some(attempts) = self.attempts.get_mut(number) {
@@ -396,11 +402,14 @@ impl Dispatcher {
         self.expired.take()
     }
 
-    /// Cancels an abandoned update. Does nothing if an operation waits for it, even if that is a flush.
+    /// Cancels an update whose caller has given up. If a flush waits for it, that flush needs another call of
+    /// [`Dispatcher::await_abandoned`].
     pub fn retract(&mut self, cx: &mut SessionParts<'_>, id: RequestId) {
         let Some(number) = self.number(id) else { return };
-        if self.is_abandoned(number) {
+        let was_abandoned = self.attempts.get(&number).is_some_and(Attempts::was_abandoned);
+        if was_abandoned || self.has_no_owner(number) {
             debug!(%id, "stopped retrying an update");
+            self.owners.remove(&number);
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
     }
@@ -602,8 +611,8 @@ impl Dispatcher {
         self.front_end.on_refused(&mut self.state, id, reason, &mut Effects::default());
 
         let number = id.serial.number;
-        let is_abandoned = self.is_abandoned(number);
-        if is_abandoned && has_expired {
+        let has_no_owner = self.has_no_owner(number);
+        if has_no_owner && has_expired {
             // The update would block all later requests forever.
             let refused = Some(reason);
             let is_ordered = self.is_ordered(number);
@@ -613,7 +622,7 @@ impl Dispatcher {
             return;
         }
 
-        if !is_abandoned && let Some(attempts) = self.renew(cx, number) {
+        if !has_no_owner && let Some(attempts) = self.renew(cx, number) {
             transmit(cx, attempts, replica);
             return;
         }
@@ -634,7 +643,7 @@ impl Dispatcher {
         id: RequestId,
         reason: Refusal,
     ) {
-        let is_abandoned = self.is_abandoned(id.serial.number);
+        let has_no_owner = self.has_no_owner(id.serial.number);
         let Some(attempts) = self.attempts_mut(id) else { return };
         debug!(%id, peer = cx.replicas.address(replica).map(display), ?reason, "a replica refused a request");
         attempts.on_refusal(replica, reason);
@@ -648,7 +657,7 @@ impl Dispatcher {
         if attempts.lacks_dependencies() {
             // Only new statuses can show whether any replica can get the dependencies.
             cx.replicas.request_dependency_check();
-        } else if is_abandoned && attempts.is_refused_permanently() {
+        } else if has_no_owner && attempts.is_refused_permanently() {
             // The update would block all later requests forever.
             self.retract(cx, id);
         } else if reason == Refusal::NoQuorum && !attempts.may_be_recorded() {
@@ -912,7 +921,7 @@ impl Dispatcher {
 
     /// Returns whether no operation waits for the request with this number. Unlike
     /// [`Attempts::was_abandoned`], this is false while a flush waits for it.
-    fn is_abandoned(&self, number: u64) -> bool {
+    fn has_no_owner(&self, number: u64) -> bool {
         !self.owners.contains_key(&number)
     }
 

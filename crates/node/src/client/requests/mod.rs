@@ -59,19 +59,22 @@ use tracing::{debug, trace};
 /// The open operations of a session, apart from those that wait for a notification.
 pub(super) struct Requests {
     dispatcher: Dispatcher,
-    /// All operations without a result. Each is in `queue`, `held`, `held_ordered` or the dispatcher. Only a
-    /// flush can be in two places, because it stays in the queue while it waits in the dispatcher.
+    /// All operations without a result. Each is in exactly one of `queue`, `held`, `held_ordered` and
+    /// `flushes`, or waits in the dispatcher. Only the first flush does both.
     open: BTreeMap<OperationId, OpenOperation>,
     /// The deadlines in `open`, in the order of time.
     deadlines: BTreeSet<Deadline>,
     /// The operations that have not handed on a request yet, in the order of submission. Only the first one
-    /// runs, so a catch-up, a flush or a round of status requests delays all that are behind it.
+    /// runs, so a catch-up or a round of status requests delays all that are behind it.
     queue: VecDeque<Queued>,
     /// The queries and causal updates that have left the queue, but that the dispatcher cannot take yet.
     held: BTreeMap<OperationId, Request>,
     /// The ordered updates that the dispatcher cannot take yet. They are separate because they can wait for a
     /// quorum, and other requests must then overtake them.
     held_ordered: BTreeMap<OperationId, Request>,
+    /// The flushes that have left the queue. They do not wait there, because an ordered update can stay
+    /// undecided as long as a partition lasts, and other callers must be served meanwhile.
+    flushes: VecDeque<OperationId>,
     /// `Some` while ordered updates wait for one with an unknown outcome.
     quorum_search: Option<QuorumSearch>,
     /// The results that the caller has not taken yet.
@@ -184,6 +187,7 @@ impl Requests {
             queue: VecDeque::new(),
             held: BTreeMap::new(),
             held_ordered: BTreeMap::new(),
+            flushes: VecDeque::new(),
             quorum_search: None,
             catch_up: None,
             catch_up_serves: None,
@@ -276,8 +280,11 @@ impl Requests {
 
     /// Checks the invariants that hold after [`Requests::advance`].
     pub fn assert_invariants(&self) {
-        let is_flushing = matches!(self.queue.front(), Some(Queued { task: Task::Flush, .. }));
-        let places = self.queue.len() + self.held_count() + self.dispatcher.awaited_count();
+        let is_flushing = !self.flushes.is_empty();
+        let places = self.queue.len()
+            + self.held_count()
+            + self.flushes.len()
+            + self.dispatcher.awaited_count();
         assert_eq!(
             places,
             self.open.len() + usize::from(is_flushing),
@@ -527,7 +534,7 @@ impl Requests {
     /// Collects results, runs the queue, and gives up the operations that cannot succeed any more.
     pub fn advance(&mut self, cx: &mut SessionParts<'_>) {
         while let Some(Completion { id, result, .. }) = self.dispatcher.poll_completion() {
-            // A flush stays in the queue, because there can be further abandoned updates.
+            // A flush continues, because there can be further abandoned updates.
             if self.open[&id].kind != Kind::Flush {
                 self.complete(id, result);
             }
@@ -537,6 +544,7 @@ impl Requests {
         loop {
             self.release_held(cx);
             self.run_queue(cx);
+            self.run_flushes(cx);
             self.refuse_held_without_quorum(cx);
 
             self.add_allowances(cx);
@@ -651,15 +659,7 @@ impl Requests {
             }
             Task::Synchronize => self.run_synchronize(cx, id),
             Task::Flush => {
-                if self.dispatcher.await_abandoned(id) {
-                    return Ok(Progress::Waits(task));
-                }
-
-                // An update that became too old to be retried has kept its unknown outcome.
-                match self.dispatcher.take_expired() {
-                    Some(error) => self.complete(id, Err(error)),
-                    None => self.complete(id, Ok(Output::Done)),
-                }
+                self.flushes.push_back(id);
                 Ok(Progress::LeftQueue)
             }
             Task::Status(mut round) => {
@@ -672,6 +672,23 @@ impl Requests {
 
                 self.complete(id, Ok(Output::Statuses(round.finish(cx.replicas))));
                 Ok(Progress::LeftQueue)
+            }
+        }
+    }
+
+    /// Lets the first flush wait for an abandoned update, or ends all flushes if there is none.
+    fn run_flushes(&mut self, cx: &SessionParts<'_>) {
+        while let Some(&id) = self.flushes.front() {
+            let fence = ordered_fence(cx.setup.codec.service);
+            if self.dispatcher.await_abandoned(id, fence.as_ref()) {
+                return;
+            }
+
+            // An update that became too old to be retried has kept its unknown outcome.
+            self.flushes.pop_front();
+            match self.dispatcher.take_expired() {
+                Some(error) => self.complete(id, Err(error)),
+                None => self.complete(id, Ok(Output::Done)),
             }
         }
     }
@@ -876,7 +893,11 @@ impl Requests {
             // anyway, the replica would work only for callers that have given up. So we fail a request whose
             // reply would come too late.
             let reply_at = cx.now + cx.replicas.response_time() * 3 / 2;
-            let is_too_late = self.open[&id].deadline.is_some_and(|deadline| deadline < reply_at);
+            let open = self.open[&id];
+            let allowance =
+                if open.awaits_allowance { latency_allowance(cx.replicas) } else { Duration::ZERO };
+            let is_too_late =
+                open.deadline.is_some_and(|deadline| deadline.saturating_add(allowance) < reply_at);
             if is_too_late {
                 self.complete(id, Err(ClientError::Refused(Refusal::Overloaded)));
             } else {
@@ -976,6 +997,8 @@ impl Requests {
                 error = ClientError::Refused(Refusal::Overloaded);
             }
         }
+
+        self.flushes.retain(|flush| *flush != id);
 
         if let Ok(index) = self.queue.binary_search_by_key(&id, |queued| queued.id) {
             // A round of status requests never fails. It reports the statuses that have arrived.

@@ -624,3 +624,51 @@ fn read_replica_cannot_send_more_than_an_answer() {
 
     assert_eq!([KeyRole::Member, KeyRole::ReadReplica].map(is_decoded), [true, false]);
 }
+
+/// Returns a shared session of a bank, and the identifier of its update `op`, which was sent and then
+/// cancelled.
+fn bank_session_with_abandoned(op: BankOp) -> (Session, RequestId) {
+    let service = ServiceVTable::for_service::<BankAccount>();
+    let codec = Codec::new(ClusterId(7), Membership::new(1), service);
+    let setup = ClientSetup { codec, is_shared: true, ..setup(Some(1)) };
+    let mut session = Session::new(setup, codec.membership.zero());
+
+    let update = Operation::Update(ErasedOp::new::<BankAccount>(op));
+    let operation = session.submit(START, update).unwrap();
+    session.cancel(START, operation);
+    let ClientError::OutcomeUnknown { id, .. } = error(&mut session) else { panic!("not sent") };
+    transmits(&mut session);
+    (session, id)
+}
+
+#[test]
+fn flush_of_an_ordered_update_delays_no_causal_one() {
+    let (mut session, _) = bank_session_with_abandoned(BankOp::Withdraw(1));
+    session.submit(START, Operation::Flush).unwrap();
+
+    let deposit = ErasedOp::new::<BankAccount>(BankOp::Deposit(1));
+    session.submit(START, Operation::Update(deposit)).unwrap();
+
+    assert_eq!(sent_updates(&mut session).len(), 1);
+    assert!(session.poll_completion().is_none(), "the flush still waits");
+}
+
+#[test]
+fn flush_ignores_an_abandoned_fence() {
+    let (mut session, _) = bank_session_with_abandoned(BankAccount::fence().unwrap());
+
+    session.submit(START, Operation::Flush).unwrap();
+
+    assert!(session.poll_completion().is_some_and(|flush| flush.result.is_ok()));
+}
+
+#[test]
+fn update_is_retracted_even_during_a_flush() {
+    let (mut session, id) = bank_session_with_abandoned(BankOp::Deposit(1));
+    session.submit(START, Operation::Flush).unwrap();
+
+    session.retract(START, id);
+
+    assert!(session.state().in_flight.is_empty());
+    assert!(session.poll_completion().is_some_and(|flush| flush.result.is_ok()));
+}
