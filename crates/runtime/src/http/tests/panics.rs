@@ -56,12 +56,14 @@ fn watch_ends_with_an_error_after_a_panic() {
     let cluster = Cluster::start::<Stock>(1, &open_to_all());
     let watch = |query| begin(&cluster.urls[0], &format!("GET watch?query={query}"), "", "");
     let [mut at_once, mut later, mut other] = [0, 1, 2].map(watch);
+    // After the update, the first query would no longer fail.
+    assert_eq!(read_until(&mut at_once, "event:"), "event: failed");
     assert!(read_until(&mut later, "data:").contains("started"));
 
     assert_eq!(cluster.ask(0, "POST update", &[], "1").status, 200);
 
+    assert_eq!(read_until(&mut later, "event:"), "event: failed");
     for failed in [&mut at_once, &mut later] {
-        assert_eq!(read_until(failed, "event:"), "event: failed");
         assert!(read_until(failed, "data:").contains("service_failed"));
     }
     assert_ne!(read_until(&mut other, "\"answer\":33"), "");
