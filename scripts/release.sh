@@ -35,7 +35,7 @@ trap end EXIT
 
 name=chinwag-$version-linux-$(uname -m)
 mkdir "$work/$name"
-install -m 644 LICENSE-* packaging/chinwag.service "$work/$name"
+install -m 644 LICENSE-* "$target"/release/generated/LICENSE-* packaging/chinwag.service "$work/$name"
 # The program of the Debian package is stripped of its symbols, and both downloads should behave alike.
 dpkg-deb --extract "$target/debian/chinwag.deb" "$work/package"
 install "$work/package/usr/bin/chinwag" "$work/$name"
