@@ -337,7 +337,8 @@ fn commands_of_doctor_restore_a_lost_quorum() {
     };
 
     cluster.kill(1);
-    fs::rename(cluster.file("rm1"), cluster.file(arguments("mv")[1])).unwrap();
+    let moved = Command::new("mv").args(arguments("mv")).current_dir(cluster.file("")).status();
+    assert!(moved.unwrap().success());
     let (code, warning) = said(&run(&cluster, &arguments("chinwag restore")));
     assert!(code == Some(0) && warning.contains("must stay stopped"), "{warning}");
     let _first = spawn(&mut command(&cluster, &arguments("chinwag serve")));
