@@ -7,10 +7,11 @@
 
 use crate::{
     Transcript,
+    causality::{Causality, Read, Updates},
     clusters::Feature,
     history::{History, Unanswered},
     model::{ClusterModel, State},
-    properties::{AVAILABILITY, Causality, Read, Updates, Violation},
+    properties::{AVAILABILITY, Violation},
 };
 use chinwag_proto::{
     actor::ActorState,

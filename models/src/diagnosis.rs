@@ -6,10 +6,11 @@
 
 use crate::{
     Transcript,
+    causality::Causality,
     fair_run::{Ending, Step},
     history::request_id,
     model::{Action, ClusterModel, State, in_flight, replica_state},
-    properties::{Causality, Client, clients, replicas},
+    properties::{Client, clients, replicas},
     script,
 };
 use chinwag_proto::{

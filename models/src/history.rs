@@ -3,9 +3,9 @@
 
 use crate::{
     Transcript,
+    causality::Updates,
     clusters::{Cluster, Feature},
     model::{Action, ClusterModel, Packet, State, in_flight, is_gossip, replica_state},
-    properties::Updates,
 };
 use chinwag_proto::{
     Message, Timer,

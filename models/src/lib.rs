@@ -23,6 +23,7 @@
 
 pub mod assumptions;
 mod availability;
+mod causality;
 pub mod clusters;
 pub mod compact;
 mod diagnosis;

@@ -10,8 +10,8 @@
 
 use crate::{
     assumptions::fingerprint,
+    causality::ones,
     compact::{LocalId, PacketId},
-    properties::ones,
 };
 use ahash::AHashMap;
 use smallvec::SmallVec;
