@@ -15,6 +15,7 @@ mod garbage_collection;
 mod gossip;
 mod host_helpers;
 mod identifiers;
+mod largest;
 mod limits;
 mod messages;
 mod pacing;
