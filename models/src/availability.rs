@@ -3,22 +3,26 @@
 //! synchronous replication would pass. `properties.rs` has the other guarantees.
 //!
 //! The models need no separate fault for a partition. The network can lose all gossip from any state on, so a
-//! request that waits for gossip would wait for as long as a partition lasts.
+//! request that waits for gossip would wait for as long as a partition lasts. And once a client may retry, a
+//! continuation for each replica cuts the clients off from all others.
 
 use crate::{
     Transcript,
     causality::{Causality, Read, Updates},
     clusters::Feature,
+    diagnosis,
+    fair_run::{self, FairRun},
     history::{History, Unanswered},
     model::{ClusterModel, State},
-    properties::{AVAILABILITY, Violation},
+    properties::{self, AVAILABILITY, Violation, all_clients_are_done, clients},
 };
 use chinwag_proto::{
     actor::ActorState,
-    causal::{ClientId, RecordKey, ReplicaId, RequestId, Timestamp},
+    causal::{ClientId, LogRecord, RecordKey, ReplicaId, RequestId, Timestamp},
     node::ReplicaState,
     service::Request,
 };
+use std::sync::Arc;
 
 /// All that the safety properties get to see of a replica. The faster forms of the model remember their
 /// verdicts by it.
@@ -42,13 +46,15 @@ impl<'a> ReplicaView<'a> {
         ReplicaState { durable, causal, .. }: &'a ReplicaState<Transcript>,
     ) -> Self {
         let own_records = durable.log().filter(|record| record.origin == id);
+        let listed =
+            |record: Arc<LogRecord<_>>| (record.key(), durable.value().listed(&record.update));
         Self {
             id,
             value: durable.value(),
             waiting: causal.waiting.keys().copied().collect(),
             received: durable.replica_ts(),
-            blocked: durable.pending().map(|record| (record.key(), record.update.op)).collect(),
-            own_records: own_records.map(|record| (record.key(), record.update.op)).collect(),
+            blocked: durable.pending().map(listed).collect(),
+            own_records: own_records.map(listed).collect(),
         }
     }
 
@@ -198,6 +204,47 @@ pub(crate) fn clients_go_on(
         ));
     }
     Ok(())
+}
+
+/// Checks that clients which retry finish their scripts even if they reach only one replica, whichever it is.
+pub(crate) fn one_replica_is_enough(model: &ClusterModel, state: &State) -> Result<(), Violation> {
+    let Some(run) = stuck_with_one_replica(model, state) else { return Ok(()) };
+    let end = &run.ending.state;
+
+    // After a violation of safety, such as a panic, the run says nothing about availability.
+    properties::check_safety(model, end)?;
+
+    let client = clients(model, end).find(|client| !client.is_done()).expect("the run is stuck");
+    let only = run.only.expect("the run has a cut");
+    let stuck = diagnosis::stuck_client(model, &client, end);
+    let reason =
+        format!("{stuck}.\nIt is cut off from all replicas but {only:?}, which should be enough");
+    Err(Violation { breaks: Some(AVAILABILITY), reason })
+}
+
+/// Returns a continuation in which the clients do not finish, only because they reach a single replica.
+pub(crate) fn stuck_with_one_replica(model: &ClusterModel, start: &State) -> Option<FairRun> {
+    let may_retry = fair_run::is_quiet(start) && start.history.clients_retry(&model.cluster);
+    if !may_retry || all_clients_are_done(model, start) {
+        return None;
+    }
+
+    // If even all replicas are not enough, another property fails.
+    let uncut = FairRun::of(model, start)?;
+    if !all_clients_are_done(model, &uncut.ending.state) {
+        return None;
+    }
+
+    for only in (0..model.cluster.replicas).map(ReplicaId) {
+        // A cut that this run never crosses would change nothing in it.
+        if uncut.steps.iter().any(|step| fair_run::crosses_cut(model, only, &step.action)) {
+            let run = FairRun::new(model, start, Some(only));
+            if !all_clients_are_done(model, &run.ending.state) {
+                return Some(run);
+            }
+        }
+    }
+    None
 }
 
 fn needless(wait: String) -> Result<(), Violation> {

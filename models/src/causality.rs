@@ -53,22 +53,24 @@ impl<'a> Causality<'a> {
             let mut seen = Updates::default();
             let mut heard = Updates::default();
 
-            for line in client.script {
+            for (index, line) in client.script.iter().enumerate() {
                 let Line::Send { request, .. } = line else {
                     heard = message.expect("an earlier client tells this one").seen;
                     seen = seen.union(heard);
                     continue;
                 };
                 match request {
-                    Request::Update(update) => {
-                        causality.causes.insert(*update, seen);
-                        seen.insert(*update);
+                    Request::Update(op) => {
+                        let update = client.listed(index, *op);
+                        causality.causes.insert(update, seen);
+                        seen.insert(update);
                     }
-                    Request::Independent(update) => {
+                    Request::Independent(op) => {
                         // An independent update does not wait for its client's earlier requests, so it
                         // depends only on what other clients have told this one.
-                        causality.causes.insert(*update, heard);
-                        seen.insert(*update);
+                        let update = client.listed(index, *op);
+                        causality.causes.insert(update, heard);
+                        seen.insert(update);
                     }
                     Request::Query(()) => {
                         let answer = answers.next();

@@ -8,11 +8,12 @@ use crate::{
     Transcript, script,
     seeded_bugs::Variant,
     test_cluster::replica_at,
+    transcript::{Repeat, Repeats},
     witnesses::{self, Witness},
 };
 use chinwag_proto::{
-    actor::{GossipActor, Role},
-    causal::ReplicaId,
+    actor::{GossipActor, Line, Role},
+    causal::{ReplicaId, Routing},
 };
 use std::{fmt, sync::Arc};
 
@@ -27,8 +28,8 @@ pub struct Cluster {
     pub replicas: u16,
     /// The [script] of each client. If a request names no replica, stateright tries every replica.
     ///
-    /// The properties identify an update by its number, so write each number only once. A client that uses
-    /// `listen` must get a `tell` from exactly one client, which comes earlier in this list.
+    /// A client that uses `listen` must get a `tell` from exactly one client, which comes earlier in this
+    /// list.
     pub clients: &'static [&'static str],
     /// A gossip timer fires only while fewer gossip messages than this are in flight.
     pub gossip_in_flight: usize,
@@ -54,6 +55,8 @@ pub enum Feature {
     Fragments,
     /// A front end sends each update to two replicas.
     Copies,
+    /// A front end stays at one replica, and moves to the next one after a timeout ([`Routing::Home`]).
+    Home,
     /// In each run, any one replica can crash and recover, at any moment.
     Crashes,
     /// Replicas crash and recover, any number of times. With three replicas, this has far more states.
@@ -68,13 +71,18 @@ pub enum Feature {
 
 impl Feature {
     /// Each feature, with its name on the command line and a short description.
-    pub const ALL: [(Self, &str, &str); 11] = [
+    pub const ALL: [(Self, &str, &str); 12] = [
         (Self::Pulls, "pulls", "a replica asks a peer for an update that it is missing"),
         (Self::Relays, "relays", "gossip includes the timestamp table"),
         (Self::Ring, "ring", "a replica gossips only to the next one; needs relays"),
         (Self::Batches, "batches", "a replica gossips as soon as it has accepted two updates"),
         (Self::Fragments, "fragments", "each record travels in a message of its own"),
         (Self::Copies, "copies", "a front end sends each update to two replicas"),
+        (
+            Self::Home,
+            "home",
+            "fe0 begins at rm0, fe1 at rm1, and each moves on only after a timeout",
+        ),
         (
             Self::Crashes,
             "crashes",
@@ -259,6 +267,15 @@ pub const CLUSTERS: &[Cluster] = &[
         features: &[],
     },
     Cluster {
+        name: "failover",
+        witness: witnesses::TWO_RECORDS,
+        replicas: 2,
+        clients: &["write:1 read"],
+        gossip_in_flight: 1,
+        retries: 1,
+        features: &[Feature::Home],
+    },
+    Cluster {
         name: "collection",
         witness: witnesses::LATE_DUPLICATE,
         replicas: 2,
@@ -404,10 +421,28 @@ impl Cluster {
 
     /// Returns whether a client reads.
     pub fn has_read(&self) -> bool {
-        let mut words = self.clients.iter().flat_map(|words| words.split_whitespace());
-        words.any(|word| {
-            script::parse(word, self.replicas).is_some_and(|line| script::is_read(&line))
-        })
+        self.scripts().iter().flatten().any(script::is_read)
+    }
+
+    /// Returns whether a client writes.
+    pub fn has_write(&self) -> bool {
+        self.scripts().iter().flatten().any(|line| script::written(line).is_some())
+    }
+
+    /// Returns the number of reads and writes of all clients.
+    pub fn requests(&self) -> usize {
+        self.scripts().iter().flatten().filter(|line| script::is_request(line)).count()
+    }
+
+    /// Parses the script of each client. Panics if one is malformed.
+    pub(crate) fn scripts(&self) -> Vec<Vec<Line<Transcript>>> {
+        let scripts = self.clients.iter().map(|words| {
+            let lines = words.split_whitespace().map(|word| script::parse(word, self.replicas));
+            lines
+                .collect::<Option<_>>()
+                .unwrap_or_else(|| panic!("the script `{words}` is malformed"))
+        });
+        scripts.collect()
     }
 
     /// Returns the number of steps after which a run counts as endless. The correct protocol needs far fewer:
@@ -420,26 +455,22 @@ impl Cluster {
 
     /// Returns the replicas and then the clients, which run this variant of the protocol.
     pub fn actors(&self, variant: Variant) -> Vec<GossipActor<Transcript>> {
-        let scripts = self.clients.iter().map(|words| {
-            let lines = words.split_whitespace().map(|word| script::parse(word, self.replicas));
-            lines
-                .collect::<Option<_>>()
-                .unwrap_or_else(|| panic!("the script `{words}` is malformed"))
-        });
+        let scripts = self.scripts();
+        let repeats = Repeats::of(&scripts);
 
-        let mut actors = GossipActor::cluster(self.replicas, scripts.collect());
+        let mut actors = GossipActor::cluster(self.replicas, scripts);
         for actor in &mut actors {
             actor.steps = Arc::new(variant.driver);
             actor.uses_storage = self.has_crashes();
             if self.has(Feature::Fragments) {
                 actor.fragment_records = 1;
             }
-            self.configure(&mut actor.role, variant);
+            self.configure(&mut actor.role, variant, repeats);
         }
         actors
     }
 
-    fn configure(&self, role: &mut Role<Transcript>, variant: Variant) {
+    fn configure(&self, role: &mut Role<Transcript>, variant: Variant, repeats: Repeats) {
         match role {
             Role::Replica { node, initial } => {
                 *node = node.clone().with_rules(variant.rules);
@@ -454,10 +485,15 @@ impl Cluster {
                 if self.has(Feature::LargeCounts) {
                     *initial = Arc::new(replica_at(node.membership, u32::MAX.into()));
                 }
+                Arc::make_mut(initial).causal.value.data.1 = repeats;
             }
             Role::Client { front_end, seen, .. } => {
                 if self.has(Feature::Copies) {
                     front_end.copies = 2;
+                }
+                if self.has(Feature::Home) {
+                    let home = front_end.id.0 % u64::from(self.replicas);
+                    front_end.routing = Routing::Home(ReplicaId(home as u16));
                 }
                 if self.has(Feature::ForgedTimestamp) && front_end.id.0 == 0 {
                     seen.set(ReplicaId(0), 1);
@@ -487,6 +523,12 @@ impl fmt::Display for Cluster {
 
         for (client, script) in self.clients.iter().enumerate() {
             write!(f, "\n  fe{client}: {script}")?;
+        }
+        for Repeat { id, op, alias } in Repeats::of(&self.scripts()).0 {
+            write!(
+                f,
+                "\n  The request {id:?} writes {op} again. Values and answers list it as {alias}."
+            )?;
         }
         Ok(())
     }

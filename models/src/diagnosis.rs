@@ -25,7 +25,8 @@ use stateright::actor::{Envelope, Id};
 /// Returns a sentence that says why a replica has not applied an update at the `end` of a run.
 pub fn unapplied_update(end: &State, at: ReplicaId, update: u8) -> String {
     let record_at = |id: ReplicaId| {
-        replica_state(end, id.index()).durable.log().find(|record| record.update.op == update)
+        let replica = &replica_state(end, id.index()).durable;
+        replica.log().find(|record| replica.value().listed(&record.update) == update)
     };
     let replica = &replica_state(end, at.index()).durable;
 
@@ -58,7 +59,9 @@ pub fn knowledge(end: &State, at: ReplicaId) -> String {
 
 /// Names the replica that has last asked for an acknowledgement in an endless run, and says what it knows.
 pub fn endless_gossip(ending: &Ending) -> String {
-    let Some(question) = &ending.last_question else { return "Nobody asks for this gossip".into() };
+    let Some(question) = &ending.last_question else {
+        return "They send it even if no peer has asked for an acknowledgement".into();
+    };
 
     let (from, to) = (ReplicaId(usize::from(question.src) as u16), usize::from(question.dst));
     let knowledge = knowledge(&ending.state, from);

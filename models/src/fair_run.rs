@@ -4,27 +4,35 @@
 //! every message would refute any liveness property. We instead check an ordinary invariant: if the faults
 //! stop in this state, then this one fair continuation ends with all requests answered and all replicas up to
 //! date.
+//!
+//! `availability.rs` also plays continuations with one lasting fault: a *cut*, which leaves the clients only
+//! one replica.
 
 use crate::{
     history::History,
     model::{Action, ClusterModel, Packet, State},
+    properties::all_clients_are_done,
 };
-use chinwag_proto::Message;
-use stateright::Model;
+use chinwag_proto::{Message, causal::ReplicaId};
+use stateright::{Model, actor::Id};
 use std::sync::{Arc, Mutex};
 
 /// A run without faults, up to the point at which nothing changes any more.
 pub struct FairRun {
     /// The steps, in order.
     pub steps: Vec<Step>,
+    /// The only replica that the clients reach, if the run has a cut. It then ends once they are done.
+    pub only: Option<ReplicaId>,
     /// How the run ends.
     pub ending: Ending,
 }
 
 /// An action, and the state after it.
 #[derive(Clone)]
-pub(crate) struct Step {
+pub struct Step {
+    /// What happens.
     pub action: Action,
+    /// The state of the whole cluster afterwards.
     pub state: State,
 }
 
@@ -42,6 +50,7 @@ pub struct Ending {
 struct Player<'a> {
     model: &'a ClusterModel,
     start: &'a State,
+    only: Option<ReplicaId>,
     steps: Vec<Step>,
     steps_max: usize,
 }
@@ -64,14 +73,15 @@ impl FairRun {
         let mut last =
             model.progress.last_run.0.lock().expect("the model catches a handler's panic");
         if last.as_ref().is_none_or(|(known, _)| known != start) {
-            *last = Some((start.clone(), Arc::new(Self::new(model, start))));
+            *last = Some((start.clone(), Arc::new(Self::new(model, start, None))));
         }
         last.as_ref().map(|(_, run)| Arc::clone(run))
     }
 
-    fn new(model: &ClusterModel, start: &State) -> Self {
+    /// Plays a continuation in which the clients reach only this replica, or else all.
+    pub fn new(model: &ClusterModel, start: &State, only: Option<ReplicaId>) -> Self {
         let steps_max = model.cluster.run_length_max();
-        let mut player = Player { model, start, steps: Vec::new(), steps_max };
+        let mut player = Player { model, start, only, steps: Vec::new(), steps_max };
         let is_endless = player.play();
 
         let last_question = player.steps.iter().rev().find_map(|step| match &step.action {
@@ -81,7 +91,7 @@ impl FairRun {
             _ => None,
         });
         let ending = Ending { state: player.state().clone(), is_endless, last_question };
-        Self { steps: player.steps, ending }
+        Self { steps: player.steps, only, ending }
     }
 }
 
@@ -114,7 +124,10 @@ impl Player<'_> {
         self.model.system.actions(self.state(), &mut actions);
 
         for action in actions {
-            if fires(self.model, &self.state().history, &action) && !self.must_stop() {
+            // An earlier step of this round can have cancelled the timer.
+            let is_set = matches!(&action, Action::Timeout(id, timer)
+                if self.state().timers_set[usize::from(*id)].iter().any(|set| set == timer));
+            if is_set && fires(self.model, &self.state().history, &action) && !self.must_stop() {
                 self.take(action);
                 self.deliver_all();
             }
@@ -140,14 +153,28 @@ impl Player<'_> {
 
             let mut offered = Vec::new();
             self.model.actions(self.state(), &mut offered);
-            offered.retain(|action| {
-                matches!(action, Action::Deliver { .. } | Action::SelectRandom { .. })
+            offered.retain(|action| match action {
+                Action::Deliver { .. } => true,
+                Action::SelectRandom { .. } => !self.is_cut_off(action),
+                _ => false,
             });
-            match overdue.iter().position(|action| offered.contains(action)) {
-                Some(index) => self.take(overdue.remove(index)),
-                None => self.take(offered.swap_remove(0)),
+            let action = match overdue.iter().position(|action| offered.contains(action)) {
+                Some(index) => overdue.remove(index),
+                None => offered.swap_remove(0),
+            };
+
+            let is_lost = self.is_cut_off(&action);
+            match action {
+                Action::Deliver { src, dst, msg } if is_lost => {
+                    self.take(Action::Drop(Packet { src, dst, msg }));
+                }
+                action => self.take(action),
             }
         }
+    }
+
+    fn is_cut_off(&self, action: &Action) -> bool {
+        self.only.is_some_and(|only| crosses_cut(self.model, only, action))
     }
 
     /// Performs an action, and adds it to the run unless it has no effect.
@@ -162,7 +189,8 @@ impl Player<'_> {
     }
 
     fn must_stop(&self) -> bool {
-        self.steps.len() >= self.steps_max || self.state().history.panic.is_some()
+        let is_served = self.only.is_some() && all_clients_are_done(self.model, self.state());
+        is_served || self.steps.len() >= self.steps_max || self.state().history.panic.is_some()
     }
 }
 
@@ -171,6 +199,18 @@ impl Player<'_> {
 pub fn fires(model: &ClusterModel, history: &History, action: &Action) -> bool {
     let Action::Timeout(id, _) = action else { return false };
     model.is_replica(*id) || history.clients_retry(&model.cluster)
+}
+
+/// Returns whether an action needs a link between a client and another replica than `only`.
+pub fn crosses_cut(model: &ClusterModel, only: ReplicaId, action: &Action) -> bool {
+    let (from, to) = match action {
+        Action::Deliver { src, dst, .. } => (*src, *dst),
+        Action::SelectRandom { actor, random: (index, _), .. } => (*actor, Id::from(*index)),
+        _ => return false,
+    };
+
+    let only = Id::from(only.index());
+    model.is_replica(from) != model.is_replica(to) && from != only && to != only
 }
 
 /// Returns whether all replicas are up, and no message is in flight.

@@ -32,6 +32,9 @@ pub struct History {
     /// Whether the last step has reacted to a message in a way that could repeat forever, for example by
     /// sending a refused request again. This never happens in the correct protocol.
     pub may_bounce: bool,
+    /// Whether a replica's timer has sent something other than gossip, such as a pull. This never happens in
+    /// the correct protocol.
+    pub timers_send_more: bool,
     /// The panic message, if a handler has panicked. Such a state has no successors.
     pub panic: Option<String>,
 }
@@ -61,6 +64,7 @@ impl History {
             lost_queries: Vec::new(),
             unanswered: None,
             may_bounce: false,
+            timers_send_more: false,
             panic: None,
         }
     }
@@ -74,6 +78,12 @@ impl History {
     /// Returns whether the bounds let a client time out on the request with this number.
     pub(crate) fn may_retry(&self, client: ClientId, number: u64) -> bool {
         self.retries_left > 0 || self.lost_queries.contains(&request_id(client, number))
+    }
+
+    /// Returns whether a message counts towards the bound on gossip in flight. Without such a bound on all
+    /// that the timers send, a model would be infinite.
+    pub(crate) fn counts_as_gossip(&self, model: &ClusterModel, packet: &Packet) -> bool {
+        is_gossip(packet) || (self.timers_send_more && model.is_replica(packet.src))
     }
 
     /// Notes that the network loses a message.
@@ -117,7 +127,11 @@ pub(crate) fn note_step(model: &ClusterModel, before: &State, action: Action, af
             after.history.unanswered = unanswered;
             after.history.may_bounce = may_bounce;
         }
-        Action::Timeout(..) | Action::Recover(_) | Action::SelectRandom { .. } => {}
+        Action::Timeout(..) => {
+            let others = |state| in_flight(state).filter(|sent| !is_gossip(sent)).count();
+            after.history.timers_send_more |= others(after) > others(before);
+        }
+        Action::Recover(_) | Action::SelectRandom { .. } => {}
     }
 }
 

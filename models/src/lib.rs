@@ -3,20 +3,21 @@
 //! A model checker visits every state that a small system can reach, and tests properties in each. To learn
 //! how that works with stateright, read these modules in order:
 //!
-//! 1. [`clusters`] describes the small systems: their replicas, requests and faults.
+//! 1. [`clusters`] describes the small systems: their replicas, requests and faults. [`programs`] makes one
+//!    for every program of the clients up to a size.
 //! 2. [`model`] turns a cluster into stateright's states and actions.
 //! 3. [`properties`] says what must always hold, and [`witnesses`] what must sometimes happen. Yours belong
 //!    in [`own_properties`].
-//! 4. [`search`] runs the checker, and prints a counterexample if there is one. [`explorer`] shows it in a
-//!    browser.
+//! 4. [`search`] runs the checker, and returns a [`counterexample`] if there is one.
 //! 5. [`seeded_bugs`] has deliberate bugs, which show that the properties can fail.
 //!
-//! [`script`] parses the requests of the clients, [`Transcript`] is the service that the models replicate,
-//! `availability.rs` judges who may wait, `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it
-//! fails. [`history`] keeps the books of a run, and [`assumptions`] notices an edit that would mislead a
-//! search. [`memory`] tells a search when to give up, and [`test_cluster`] serves tests that deliver messages
-//! by hand. [`compact`] and [`folded`] are faster forms of the same model, for a cluster from the command
-//! line.
+//! [`script`] parses the requests of the clients, and [`Transcript`] is the service that the models
+//! replicate. `causality.rs` works out what each client has seen, `availability.rs` judges who may wait, and
+//! [`invariants`] judges pairs of actors. `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it
+//! fails. [`history`] keeps the books of a run, and [`validation`] and [`assumptions`] notice an edit that
+//! would mislead a search. [`memory`] tells a search when to give up, and [`test_cluster`] serves tests that
+//! deliver messages by hand. [`compact`] and [`folded`] are faster forms of the same model, for the programs
+//! and for a cluster from the command line.
 //!
 //! The models of consensus, reconfiguration and the store are in `models/large/catalogue`, and their
 //! properties are listed in its `src/properties/mod.rs`.
@@ -26,20 +27,23 @@ mod availability;
 mod causality;
 pub mod clusters;
 pub mod compact;
+pub mod counterexample;
 mod diagnosis;
-pub mod explorer;
 mod fair_run;
 pub mod folded;
 pub mod history;
+pub mod invariants;
 pub mod memory;
 pub mod model;
 pub mod own_properties;
+pub mod programs;
 pub mod properties;
 pub mod script;
 pub mod search;
 pub mod seeded_bugs;
 pub mod test_cluster;
 mod transcript;
+pub mod validation;
 pub mod witnesses;
 
-pub use transcript::Transcript;
+pub use transcript::{Repeats, Transcript};

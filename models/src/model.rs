@@ -13,12 +13,13 @@ use crate::{
     Transcript,
     assumptions::Assumptions,
     clusters::{Cluster, Feature},
-    explorer,
     fair_run::LastRun,
     folded::Doubt,
     history::{self, History},
+    invariants::Invariant,
     own_properties, properties, script,
     seeded_bugs::Variant,
+    transcript::Repeats,
 };
 use chinwag_proto::{
     Message, Timer,
@@ -28,7 +29,7 @@ use chinwag_proto::{
     service::panic_message,
 };
 use stateright::{
-    Model, Path, Property,
+    Model, Property,
     actor::{
         Actor, ActorModel, ActorModelAction, ActorModelState, Envelope, Id, LossyNetwork, Network,
     },
@@ -72,12 +73,20 @@ pub struct ClusterModel {
     pub system: ActorModel<GossipActor<Transcript>, (), History>,
     /// The reader's properties, from [`own_properties::all`].
     pub own_properties: Vec<Property<Self>>,
+    /// The reader's invariants, from [`own_properties::invariants`].
+    pub invariants: Vec<Invariant>,
+    /// The names of the liveness properties that are not judged, because they are known to fail.
+    pub waived: Vec<&'static str>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
     pub steps_max: usize,
     /// The forms of the model that a search uses.
     pub form: Form,
     /// The progress of the search, which all clones of this model share.
     pub progress: Arc<Progress>,
+    /// The writes of the scripts that repeat an operation.
+    pub repeats: Repeats,
+    /// Stateright's default of `within_boundary`, to tell whether a reader has replaced it.
+    pub no_boundary: fn(&(), &State) -> bool,
 }
 
 /// A way to search a model. Only the plain form looks for the witness.
@@ -90,6 +99,7 @@ pub enum Form {
     /// Only the [folded form](crate::folded), which never finds a counterexample.
     Folded,
     /// A short search of the compact form, then the folded one, and after a doubt the rest of the first.
+    /// That can still find a counterexample, but only the folded form gives a pass.
     Fastest,
 }
 
@@ -120,9 +130,10 @@ pub struct Progress {
 impl ClusterModel {
     /// Creates the model of a cluster that runs this variant of the protocol.
     pub fn new(cluster: Cluster, variant: Variant) -> Self {
-        let history = History::new(&cluster);
+        let empty = ActorModel::new((), History::new(&cluster));
+        let no_boundary = empty.within_boundary;
         // ANCHOR: actor_model
-        let system = ActorModel::new((), history)
+        let system = empty
             .actors(cluster.actors(variant))
             .init_network(Network::new_unordered_nonduplicating([]))
             .lossy_network(LossyNetwork::Yes)
@@ -133,10 +144,24 @@ impl ClusterModel {
             cluster,
             system,
             own_properties: own_properties::all(),
+            invariants: own_properties::invariants(),
+            waived: Vec::new(),
             steps_max: STEPS_MAX,
             form: Form::Plain,
             progress: Arc::default(),
+            repeats: Repeats::of(&cluster.scripts()),
+            no_boundary,
         }
+    }
+
+    /// Returns the same model for a new search, which does not judge these liveness properties.
+    pub fn without(&self, waived: &[&'static str]) -> Self {
+        Self { waived: waived.to_vec(), progress: Arc::default(), ..self.clone() }
+    }
+
+    /// Makes a search test its assumptions no more often in its first steps than in the later ones.
+    pub(crate) fn skip_first_samples(&self) {
+        self.progress.calls.fetch_add(SAMPLED_STEPS, Relaxed);
     }
 
     /// Returns the name of an actor, such as `rm0` or `fe1`.
@@ -281,8 +306,10 @@ impl Model for ClusterModel {
         if actions.iter().any(|action| self.is_urgent(action)) {
             actions.retain(|action| self.is_urgent(action));
         } else {
-            let gossip = in_flight(state).filter(|sent| is_gossip(sent)).count();
-            actions.retain(|action| self.is_within_bounds(&state.history, gossip, action));
+            let history = &state.history;
+            let gossip =
+                in_flight(state).filter(|sent| history.counts_as_gossip(self, sent)).count();
+            actions.retain(|action| self.is_within_bounds(history, gossip, action));
         }
     }
 
@@ -335,19 +362,6 @@ impl Model for ClusterModel {
             }
         }
     }
-
-    fn format_step(&self, state: &State, action: Action) -> Option<String> {
-        let next = self.next_state(state, action)?;
-        Some(explorer::describe_step(self, state, &next))
-    }
-
-    fn as_svg(&self, path: Path<State, Action>) -> Option<String> {
-        let banner = explorer::banner(self, path.last_state());
-
-        // Drawing a run calls its handlers again. A panic there must not stop the explorer.
-        let diagram = panic::catch_unwind(AssertUnwindSafe(|| self.system.as_svg(path))).ok()??;
-        Some(format!("{banner}{diagram}"))
-    }
 }
 
 /// Returns the state of the replica with this index. Panics if the model has no such replica.
@@ -362,7 +376,7 @@ pub fn replica_state(state: &State, index: usize) -> &ReplicaState<Transcript> {
 /// Returns each copy of each message in the network.
 pub fn in_flight(state: &State) -> impl Iterator<Item = &Packet> {
     let Network::UnorderedNonDuplicating(messages) = &state.network else {
-        unreachable!("`properties::validate` demands this network")
+        unreachable!("`validation::validate` demands this network")
     };
     messages.iter().flat_map(|(envelope, &copies)| iter::repeat_n(envelope, copies))
 }

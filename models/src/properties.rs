@@ -17,8 +17,10 @@ use crate::{
     diagnosis,
     fair_run::{Ending, FairRun, is_quiet},
     history::History,
+    invariants,
     model::{ClusterModel, State},
     script,
+    transcript::Repeats,
 };
 use chinwag_proto::{
     actor::{ActorState, ClientState, Line, Role},
@@ -26,7 +28,7 @@ use chinwag_proto::{
     node::DurableState,
     service::Request,
 };
-use stateright::{Expectation, Model, actor::Network};
+use stateright::{Expectation, Model};
 use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
 
 /// The textbook's first guarantee: each client gets a consistent service.
@@ -40,8 +42,10 @@ pub const PROGRESS: &str = "every request gets its response once the faults stop
 /// The textbook's second guarantee: the replicas converge.
 pub const CONVERGENCE: &str =
     "replicas converge: each applies every update, once and in causal order";
-/// Without this guarantee, a long-running cluster would exhaust its network or its disks.
-pub const QUIESCENCE: &str = "after that, gossip ends and the logs become empty";
+/// Without this guarantee, a long-running cluster would exhaust its disks.
+pub const COLLECTION: &str = "after that, the logs become empty";
+/// The textbook does not ask for this guarantee: its replicas gossip periodically, with or without news.
+pub const QUIESCENCE: &str = "after that, gossip ends";
 
 /// A line of the verdict of `check`.
 pub struct Guarantee {
@@ -52,12 +56,13 @@ pub struct Guarantee {
 }
 
 /// All guarantees, in the order in which `check` reports them.
-pub const GUARANTEES: [Guarantee; 5] = [
+pub const GUARANTEES: [Guarantee; 6] = [
     Guarantee { text: CONSISTENCY, properties: &[CONSISTENT_ANSWERS] },
-    Guarantee { text: AVAILABILITY, properties: &[REPLICAS_RESPOND, CLIENTS_GO_ON] },
+    Guarantee { text: AVAILABILITY, properties: &[REPLICAS_RESPOND, CLIENTS_GO_ON, ONE_REPLICA] },
     Guarantee { text: PROGRESS, properties: &[EVENTUAL_RESPONSES] },
     Guarantee { text: CONVERGENCE, properties: &[CAUSAL_ORDER, EVENTUAL_AGREEMENT] },
-    Guarantee { text: QUIESCENCE, properties: &[EVENTUAL_AGREEMENT] },
+    Guarantee { text: COLLECTION, properties: &[LOGS_EMPTY] },
+    Guarantee { text: QUIESCENCE, properties: &[GOSSIP_ENDS] },
 ];
 
 const CONSISTENT_ANSWERS: &str = "an answer reflects all that its client has seen";
@@ -65,16 +70,16 @@ const CAUSAL_ORDER: &str = "replicas apply each update once, in causal order";
 const REPLICAS_RESPOND: &str = "a replica responds without its peers";
 const CLIENTS_GO_ON: &str = "a client goes on without gossip";
 const EVENTUAL_RESPONSES: &str = "every request is eventually answered";
-const EVENTUAL_AGREEMENT: &str = "all replicas eventually apply all updates, and gossip ends";
+const EVENTUAL_AGREEMENT: &str = "all replicas eventually apply all updates";
+pub(crate) const ONE_REPLICA: &str = "any one replica is enough for the clients";
+const LOGS_EMPTY: &str = "all logs eventually become empty";
+const GOSSIP_ENDS: &str = "gossip eventually ends";
 
 /// The name under which stateright checks all properties of a reader on each continuation.
 const OWN_CONTINUATIONS: &str = "your own properties hold once the faults stop";
 
-/// The end of each error about a property in the wrong place.
-const OWN_PLACE: &str = "Move it into the list in models/src/own_properties.rs";
-
 /// Describes how a state violates a property.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Violation {
     /// The text of the [`Guarantee`] that fails, if any. A panic ends the run before one does.
     pub breaks: Option<&'static str>,
@@ -83,7 +88,7 @@ pub struct Violation {
 }
 
 /// A property that a state violates.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Finding {
     /// The name of the property.
     pub property: &'static str,
@@ -91,6 +96,14 @@ pub struct Finding {
     pub is_eventual: bool,
     /// The mistake.
     pub violation: Violation,
+}
+
+impl Finding {
+    /// Returns whether the mistake only wastes disks or the network. A protocol can do that on purpose, so a
+    /// search goes on without such a property, to judge the others.
+    pub fn is_waste(&self) -> bool {
+        [LOGS_EMPTY, GOSSIP_ENDS].contains(&self.property)
+    }
 }
 
 /// A built-in statement that stateright checks in every state.
@@ -116,10 +129,12 @@ enum Condition {
     EachStall(fn(&Waits<'_>, ClientId, &Request<Transcript>) -> Result<(), Violation>),
     /// A liveness property, which judges the end of each continuation.
     Eventually(fn(&ClusterModel, &Ending) -> Result<(), Violation>),
+    /// Judges the continuations in which the clients reach only one replica.
+    OneReplica,
 }
 
-/// The properties of every model.
-pub static PROPERTIES: [Property; 7] = [
+/// The properties of every model. If a state violates several, the first one names the counterexample.
+pub static PROPERTIES: [Property; 10] = [
     Property { name: "no handler panics", condition: Condition::NoPanic },
     Property { name: CONSISTENT_ANSWERS, condition: Condition::EachRead(answer_is_consistent) },
     Property { name: CAUSAL_ORDER, condition: Condition::EachValue(value_is_in_causal_order) },
@@ -130,12 +145,15 @@ pub static PROPERTIES: [Property; 7] = [
     Property { name: EVENTUAL_RESPONSES, condition: Condition::Eventually(requests_are_answered) },
     Property { name: EVENTUAL_AGREEMENT, condition: Condition::Eventually(replicas_converge) },
     Property { name: CLIENTS_GO_ON, condition: Condition::EachStall(availability::clients_go_on) },
+    Property { name: ONE_REPLICA, condition: Condition::OneReplica },
+    Property { name: GOSSIP_ENDS, condition: Condition::Eventually(gossip_ends) },
+    Property { name: LOGS_EMPTY, condition: Condition::Eventually(logs_become_empty) },
 ];
 
 impl Property {
     /// Returns whether this is a liveness property, which is checked on a continuation without faults.
-    pub(crate) fn is_eventual(&self) -> bool {
-        matches!(self.condition, Condition::Eventually(_))
+    fn is_eventual(&self) -> bool {
+        matches!(self.condition, Condition::Eventually(_) | Condition::OneReplica)
     }
 
     /// Returns whether the property judges every state, by the values, answers and delayed requests alone.
@@ -173,6 +191,8 @@ impl Property {
                 Ok(())
             }
             Condition::EachDelay(_) | Condition::EachStall(_) => Ok(()),
+            Condition::OneReplica => availability::one_replica_is_enough(model, state),
+            Condition::Eventually(_) if model.waived.contains(&self.name) => Ok(()),
             Condition::Eventually(check) => match FairRun::of(model, state) {
                 Some(run) => check(model, &run.ending),
                 None => Ok(()),
@@ -196,12 +216,13 @@ pub(crate) fn is_available(model: &ClusterModel, state: &State) -> bool {
 /// Returns whether a state itself violates a safety property, or an invariant of a reader.
 pub(crate) fn is_unsafe(model: &ClusterModel, state: &State) -> bool {
     check_safety(model, state).is_err()
+        || invariants::finding(model, state).is_some()
         || added(model).iter().any(|own| fails_in(own, model, state))
 }
 
 /// Returns all properties that a state violates, beginning with the reader's own.
 pub(crate) fn findings(model: &ClusterModel, state: &State) -> Vec<Finding> {
-    let mut findings = Vec::new();
+    let mut findings = Vec::from_iter(broken_invariant(model, state));
     for property in added(model) {
         let (is_eventual, place) = if fails_in(&property, model, state) {
             (false, "in this state")
@@ -251,6 +272,9 @@ pub(crate) fn for_stateright(model: &ClusterModel) -> Vec<stateright::Property<C
         always::<4>(),
         always::<5>(),
         always::<6>(),
+        always::<7>(),
+        always::<8>(),
+        always::<9>(),
     ];
     let mut all = Vec::from(built_in);
 
@@ -258,11 +282,33 @@ pub(crate) fn for_stateright(model: &ClusterModel) -> Vec<stateright::Property<C
     all.extend(model.own_properties.iter().filter(|own| !is_liveness(own)).cloned());
     if model.progress.has_added_properties.load(Relaxed) {
         all.push(stateright::Property::always(OWN_CONTINUATIONS, |model, state| {
-            FairRun::of(model, state).is_none()
-                || added(model).iter().all(|own| holds_in_continuation(own, model, state))
+            broken_invariant(model, state).is_none()
+                && (FairRun::of(model, state).is_none()
+                    || added(model).iter().all(|own| holds_in_continuation(own, model, state)))
         }));
     }
     all
+}
+
+/// Returns whether the continuations of a quiet state keep all properties that every form judges.
+pub(crate) fn is_live(model: &ClusterModel, state: &State) -> bool {
+    let mut built_in = PROPERTIES.iter().filter(|property| property.is_eventual());
+    let mut own = model.own_properties.iter().filter(|own| is_liveness(own));
+
+    built_in.all(|property| property.check(model, state).is_ok())
+        && own.all(|own| holds_in_continuation(own, model, state))
+        && broken_invariant(model, state).is_none()
+}
+
+/// Returns whether the end of a continuation keeps the liveness properties, also those of a reader.
+pub(crate) fn is_good_end(model: &ClusterModel, ending: &Ending) -> bool {
+    let mut judged = PROPERTIES.iter().filter(|property| !model.waived.contains(&property.name));
+    let mut own = model.own_properties.iter().filter(|own| is_liveness(own));
+
+    judged.all(|property| match property.condition {
+        Condition::Eventually(check) => check(model, ending).is_ok(),
+        _ => true,
+    }) && own.all(|own| (own.condition)(model, &ending.state))
 }
 
 /// Returns the properties that a reader has added, in `own_properties.rs` or directly to the model.
@@ -279,62 +325,39 @@ pub fn added(model: &ClusterModel) -> Vec<stateright::Property<ClusterModel>> {
     added
 }
 
-/// Returns the name of a property that may look at more of a state than the built-in ones do.
-pub fn first_on_whole_state(model: &ClusterModel) -> Option<&'static str> {
+/// Returns the names of the properties that may look at more of a state than the faster forms keep.
+pub fn on_whole_state(model: &ClusterModel) -> Vec<&'static str> {
+    let mut names = Vec::new();
     for property in &PROPERTIES {
         if !(property.is_safety() || property.needs_quiet_state() || property.is_eventual()) {
-            return Some(property.name);
+            names.push(property.name);
         }
     }
-    added(model).first().map(|property| property.name)
+
+    // An `eventually` sees only the end of a continuation, which every form has in full.
+    names.extend(added(model).iter().filter(|own| !is_liveness(own)).map(|own| own.name));
+    names
 }
 
-/// Refuses a model with a property that a search would not judge. The error names the property and a remedy.
-pub fn validate(model: &ClusterModel) -> Result<(), String> {
-    if !matches!(model.system.init_network, Network::UnorderedNonDuplicating(_)) {
-        return Err(
-            "the bounds and the properties need `Network::new_unordered_nonduplicating` in \
-                    models/src/model.rs. For duplicated gossip, search a cluster of your own"
-                .into(),
-        );
-    }
-    if let Some(property) = model.system.properties.first() {
-        let name = property.name;
-        return Err(format!(
-            "the property \"{name}\" would not be judged, because `ClusterModel` does not ask the \
-             `ActorModel` for its properties. {OWN_PLACE}"
-        ));
-    }
-
-    let mut properties = model.properties();
-    if let Some(property) = properties.iter().find(|property| is_liveness(property)) {
-        let name = property.name;
-        return Err(format!(
-            "the property \"{name}\" would not be judged, because stateright's `eventually` overlooks a run \
-             that never ends. {OWN_PLACE}"
-        ));
-    }
-
-    // Stateright keeps one result for each name.
-    properties.extend(model.own_properties.iter().filter(|own| is_liveness(own)).cloned());
-    let mut names = BTreeSet::new();
-    for property in properties {
-        let name = property.name;
-        if !names.insert(name) {
-            return Err(format!(
-                "two properties have the name \"{name}\". Give yours another one, in \
-                 models/src/own_properties.rs"
-            ));
-        }
-    }
-    Ok(())
-}
-
-fn is_liveness(property: &stateright::Property<ClusterModel>) -> bool {
+pub(crate) fn is_liveness(property: &stateright::Property<ClusterModel>) -> bool {
     property.expectation == Expectation::Eventually
 }
 
-/// Returns whether a reader's invariant is false in this state itself.
+/// Returns an invariant of a reader that fails in a state, or else in its continuation.
+fn broken_invariant(model: &ClusterModel, state: &State) -> Option<Finding> {
+    if model.invariants.is_empty() {
+        return None;
+    }
+    if let Some(finding) = invariants::finding(model, state) {
+        return Some(finding);
+    }
+
+    let run = FairRun::of(model, state)?;
+    let finding = run.steps.iter().find_map(|step| invariants::finding(model, &step.state))?;
+    Some(Finding { is_eventual: true, ..finding })
+}
+
+/// Returns whether a reader's `always` is false in this state itself.
 fn fails_in(
     property: &stateright::Property<ClusterModel>,
     model: &ClusterModel,
@@ -386,10 +409,10 @@ fn answer_is_consistent(read: &Read<'_>, causes: &Causes) -> Result<(), Violatio
 /// Checks that a replica has applied no update twice, or before one of its causes.
 fn value_is_in_causal_order(
     id: ReplicaId,
-    Transcript(applied): &Transcript,
+    value: &Transcript,
     causes: &Causes,
 ) -> Result<(), Violation> {
-    let Some(mistake) = misplaced_update(applied, causes) else { return Ok(()) };
+    let Some(mistake) = misplaced_update(&value.0, causes) else { return Ok(()) };
     Err(Violation { breaks: Some(CONVERGENCE), reason: format!("{id:?} has applied {mistake}") })
 }
 
@@ -425,7 +448,7 @@ fn requests_are_answered(model: &ClusterModel, ending: &Ending) -> Result<(), Vi
     }
 }
 
-/// Checks that once the faults stop, every replica applies every update, gossip ends, and the logs empty.
+/// Checks that once the faults stop, every replica applies every update.
 fn replicas_converge(model: &ClusterModel, ending: &Ending) -> Result<(), Violation> {
     let end = &ending.state;
 
@@ -445,20 +468,37 @@ fn replicas_converge(model: &ClusterModel, ending: &Ending) -> Result<(), Violat
             });
         }
     }
+    Ok(())
+}
 
-    if ending.is_endless && clients(model, end).all(|client| client.is_done()) {
-        let cause = diagnosis::endless_gossip(ending);
-        return Err(Violation {
-            breaks: Some(QUIESCENCE),
-            reason: format!("the replicas have all updates, but never stop gossiping.\n{cause}"),
-        });
+/// Checks that the replicas stop sending messages once they have converged, and the clients are done.
+fn gossip_ends(model: &ClusterModel, ending: &Ending) -> Result<(), Violation> {
+    // Until then they have a reason to go on, and another property fails.
+    if !ending.is_endless
+        || !all_clients_are_done(model, &ending.state)
+        || replicas_converge(model, ending).is_err()
+    {
+        return Ok(());
     }
-    for (id, replica) in replicas(end) {
-        if let Some(record) = replica.log().next() {
+
+    let cause = diagnosis::endless_gossip(ending);
+    Err(Violation {
+        breaks: Some(QUIESCENCE),
+        reason: format!("the replicas have all updates, but never stop gossiping.\n{cause}"),
+    })
+}
+
+/// Checks that the replicas discard all records once they have converged.
+fn logs_become_empty(model: &ClusterModel, ending: &Ending) -> Result<(), Violation> {
+    for (id, replica) in replicas(&ending.state) {
+        // Until then a record can be needed, and another property fails.
+        if let Some(record) = replica.log().next()
+            && replicas_converge(model, ending).is_ok()
+        {
             let key = record.key();
-            let cause = diagnosis::knowledge(end, id);
+            let cause = diagnosis::knowledge(&ending.state, id);
             return Err(Violation {
-                breaks: Some(QUIESCENCE),
+                breaks: Some(COLLECTION),
                 reason: format!("{id:?} never discards the record {key:?}.\n{cause}"),
             });
         }
@@ -476,6 +516,7 @@ pub(crate) struct Client<'a> {
     pub id: ClientId,
     pub script: &'a [Line<Transcript>],
     pub state: &'a ClientState<Transcript>,
+    repeats: Repeats,
 }
 
 /// Returns each client.
@@ -486,13 +527,23 @@ pub(crate) fn clients<'a>(
     let actors = model.system.actors.iter().zip(&state.actor_states);
     actors.filter_map(|(actor, state)| match (&actor.role, &**state) {
         (Role::Client { front_end, script, .. }, ActorState::Client(state)) => {
-            Some(Client { id: front_end.id, script, state })
+            Some(Client { id: front_end.id, script, state, repeats: model.repeats })
         }
         _ => None,
     })
 }
 
+/// Returns whether each client has finished its script.
+pub(crate) fn all_clients_are_done(model: &ClusterModel, state: &State) -> bool {
+    clients(model, state).all(|client| client.is_done())
+}
+
 impl Client<'_> {
+    /// Returns the number under which values list the update in this line of the script, which writes `op`.
+    pub fn listed(&self, line: usize, op: u8) -> u8 {
+        self.repeats.listed(script::request_id(self.id, self.script, line), op)
+    }
+
     /// Returns whether the client has finished its script.
     pub fn is_done(&self) -> bool {
         let ClientState { front_end, answers, next_line } = self.state;
@@ -519,11 +570,11 @@ impl Client<'_> {
         let open: Vec<_> = in_flight.chain(&front_end.outbox).collect();
 
         let mut finished = Vec::new();
-        for line in &self.script[..*next_line] {
+        for (index, line) in self.script[..*next_line].iter().enumerate() {
             if let Line::Send { request, .. } = line
                 && !open.contains(&request)
             {
-                finished.extend(script::written(line));
+                finished.extend(script::written(line).map(|op| self.listed(index, op)));
             }
         }
         finished

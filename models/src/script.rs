@@ -11,10 +11,10 @@
 //!
 //! A suffix such as `@rm2` names the replica that the front end tries first.
 
-use crate::Transcript;
+use crate::{Transcript, history};
 use chinwag_proto::{
     actor::Line,
-    causal::{ClientId, ReplicaId},
+    causal::{ClientId, ReplicaId, RequestId},
     service::Request,
 };
 
@@ -46,6 +46,11 @@ pub fn is_write_or_read(line: &Line<Transcript>) -> bool {
     matches!(line, Line::Send { request: Request::Update(_) | Request::Query(()), .. })
 }
 
+/// Returns whether a line goes to a replica, unlike `tell` and `listen`.
+pub fn is_request(line: &Line<Transcript>) -> bool {
+    is_read(line) || written(line).is_some()
+}
+
 /// Returns whether a line is a `read`.
 pub fn is_read(line: &Line<Transcript>) -> bool {
     matches!(line, Line::Send { request: Request::Query(()), .. })
@@ -57,4 +62,10 @@ pub fn written(line: &Line<Transcript>) -> Option<u8> {
         Line::Send { request: Request::Update(op) | Request::Independent(op), .. } => Some(*op),
         Line::Send { .. } | Line::Listen => None,
     }
+}
+
+/// Returns the identifier of the request in the line with this index. `tell` and `listen` take none.
+pub(crate) fn request_id(client: ClientId, script: &[Line<Transcript>], index: usize) -> RequestId {
+    let earlier = script[..index].iter().filter(|line| is_request(line));
+    history::request_id(client, earlier.count() as u64)
 }

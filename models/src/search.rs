@@ -1,4 +1,4 @@
-//! Runs stateright's checker on a model, and prints readable counterexamples.
+//! Runs stateright's checker on the forms of a model. `counterexample.rs` prints the runs that it finds.
 //!
 //! Stateright reports a *discovery* for a property: a path to a state that violates an `always` property, or
 //! that satisfies a `sometimes` property.
@@ -8,16 +8,15 @@
 
 use crate::{
     compact::{self, CompactModel},
-    diagnosis,
-    fair_run::{FairRun, Step},
+    counterexample::Counterexample,
     folded::{Doubt, FoldedModel},
     model::{Action, ClusterModel, Form, State},
-    properties::{self, Finding, PROGRESS},
+    properties, validation,
 };
 use stateright::{
-    Checker, CheckerBuilder, Chooser, Expectation, HasDiscoveries, Model, UniformChooser, actor::Id,
+    Checker, CheckerBuilder, Chooser, Expectation, HasDiscoveries, Model, UniformChooser,
 };
-use std::{fmt, hash::Hash, sync::atomic::Ordering::Relaxed, thread, time::Duration};
+use std::{hash::Hash, sync::atomic::Ordering::Relaxed, thread, time::Duration};
 
 /// A compact search that needs more steps than this is preceded by random runs.
 const QUICK_STEPS_MAX: usize = 100_000;
@@ -28,7 +27,11 @@ const RANDOM_STEPS: usize = 3_000;
 /// How many steps the plain form may try, to shorten a counterexample of the compact one.
 const SHORTENING_STEPS_MAX: usize = 50_000;
 
-/// Why the faster forms cannot judge a model with a property of a reader.
+/// The first and the longest pause between two looks at a search. Most programs take only milliseconds.
+const PAUSE_MIN: Duration = Duration::from_micros(200);
+const PAUSE_MAX: Duration = Duration::from_millis(5);
+
+/// Why the faster forms cannot judge a model with an `always` or a `sometimes` of a reader.
 const WHOLE_STATE: &str = "a property may look at the whole state";
 
 /// The result of a search.
@@ -64,7 +67,7 @@ pub enum Obstacle {
     Memory,
     /// Different states have the same hash, so stateright would skip some of them.
     IncompleteHash,
-    /// The search was to use only the folded form, which has a doubt.
+    /// The folded form has a doubt, and no other form has found a counterexample.
     Doubt(Doubt),
     /// A handler has had different results for the same state and input.
     Nondeterminism,
@@ -74,31 +77,40 @@ pub enum Obstacle {
     Panic,
 }
 
-/// A run to a violation. `Display` prints its steps, and the reasons why it is wrong.
-pub struct Counterexample {
-    /// The properties that the run violates. There is at least one.
-    pub findings: Vec<Finding>,
-    /// Whether a search has shown that the model has no counterexample with fewer steps.
-    pub is_shortest: bool,
-    model: ClusterModel,
-    /// The steps that stateright has found. For a liveness property, the continuation follows them.
-    steps: Vec<Step>,
-    /// The number of steps before the continuation.
-    searched: usize,
+/// Searches all states of a model breadth first, stopping at the first violation. Panics unless the model
+/// passes [`validation::validate`].
+pub fn search(model: &ClusterModel) -> Report {
+    watch_assumptions(model, search_some_form)
 }
 
-/// Searches all states of a model breadth first, stopping at the first violation. Panics unless the model
-/// passes [`properties::validate`].
-pub fn search(model: &ClusterModel) -> Report {
+/// Searches one of many [programs](crate::programs). Nearly all of them pass, so this begins with the folded
+/// form, and goes on like [`search`] only after a doubt. A pass says nothing about the properties that may
+/// look at the whole state.
+pub fn search_program(model: &ClusterModel) -> Report {
+    // The models have run the same handlers, and have sampled their first steps.
+    model.skip_first_samples();
+
+    watch_assumptions(model, |model| {
+        search_folded(model).unwrap_or_else(|doubt| {
+            model.progress.doubt.get_or_init(|| doubt);
+            unless_violated(search_bounded(model, Folding::Never), doubt)
+        })
+    })
+}
+
+/// Runs a search, and repeats it or withdraws its verdict if the actors have broken one of its assumptions.
+fn watch_assumptions(model: &ClusterModel, search: fn(&ClusterModel) -> Report) -> Report {
     prepare(model);
     let assumptions = &model.progress.assumptions;
 
-    let mut report = search_some_form(model);
-    if matches!(report.outcome, Outcome::Holds | Outcome::Vacuous(_))
-        && assumptions.has_unexpected_response.load(Relaxed)
-    {
+    let mut report = search(model);
+    let is_complete = matches!(
+        report.outcome,
+        Outcome::Holds | Outcome::Vacuous(_) | Outcome::Unfinished(Obstacle::Doubt(_))
+    );
+    if is_complete && assumptions.has_unexpected_response.load(Relaxed) {
         model.progress.delays_responses.store(true, Relaxed);
-        report = search_some_form(model);
+        report = search(model);
     }
 
     // A counterexample is real even if the search has skipped states, but no other result is.
@@ -116,28 +128,67 @@ pub fn search(model: &ClusterModel) -> Report {
 }
 
 /// Makes a model show every state that its properties could tell apart.
-pub(crate) fn prepare(model: &ClusterModel) {
-    if let Err(error) = properties::validate(model) {
+pub fn prepare(model: &ClusterModel) {
+    if let Err(error) = validation::validate(model) {
         panic!("{error}");
     }
-    if properties::first_on_whole_state(model).is_some() {
-        model.progress.has_added_properties.store(true, Relaxed);
+
+    // An `eventually` sees only the ends of runs, in which no response is on its way.
+    let sees_any_moment =
+        !model.invariants.is_empty() || !properties::on_whole_state(model).is_empty();
+    if sees_any_moment {
         model.progress.delays_responses.store(true, Relaxed);
     }
+    if sees_any_moment || !model.own_properties.is_empty() {
+        model.progress.has_added_properties.store(true, Relaxed);
+    }
+}
+
+/// Whether a search of the compact form turns to the folded one.
+#[derive(Clone, Copy, PartialEq)]
+enum Folding {
+    Never,
+    AfterQuickSearch,
 }
 
 fn search_some_form(model: &ClusterModel) -> Report {
     match model.form {
-        Form::Plain => return search_plain(model),
-        Form::Folded => {
-            return search_folded(model).unwrap_or_else(|doubt| {
-                Report::new(0, Outcome::Unfinished(Obstacle::Doubt(doubt)))
-            });
+        Form::Plain => search_plain(model),
+        Form::Compact => search_bounded(model, Folding::Never),
+        Form::Folded if !properties::on_whole_state(model).is_empty() => {
+            Report::doubtful(Doubt::Unsupported(WHOLE_STATE))
         }
-        Form::Compact | Form::Fastest => {}
+        Form::Folded => search_folded(model).unwrap_or_else(Report::doubtful),
+        Form::Fastest => search_fastest(model),
+    }
+}
+
+fn search_fastest(model: &ClusterModel) -> Report {
+    let report = search_bounded(model, Folding::AfterQuickSearch);
+    if report.is_folded || !matches!(report.outcome, Outcome::Holds) {
+        return report;
     }
 
-    match search_compact(model) {
+    // An edit has led the search away from the folded form. The others cover fewer runs, so that edit would
+    // narrow the very search that judges it.
+    let doubt = model.progress.doubt.get().copied().or_else(|| search_folded(model).err());
+    match doubt {
+        Some(doubt) => unless_violated(report, *model.progress.doubt.get_or_init(|| doubt)),
+        None => report,
+    }
+}
+
+/// Keeps a counterexample, and otherwise replaces the result of a weaker search by the folded form's doubt.
+fn unless_violated(report: Report, doubt: Doubt) -> Report {
+    match report.outcome {
+        Outcome::Violated(_) => report,
+        _ => Report::new(report.states, Outcome::Unfinished(Obstacle::Doubt(doubt))),
+    }
+}
+
+/// Searches the compact form of a model, or the plain one if that does not apply.
+fn search_bounded(model: &ClusterModel, folding: Folding) -> Report {
+    match search_compact(model, folding) {
         Ok(report) => report,
         Err(reason) => {
             model.progress.plain_form_reason.get_or_init(|| reason);
@@ -174,8 +225,8 @@ fn search_plain(model: &ClusterModel) -> Report {
 
 /// Searches the [compact form](crate::compact) of a model. Fails with the reason if only the plain form can
 /// judge it.
-fn search_compact(model: &ClusterModel) -> Result<Report, &'static str> {
-    if properties::first_on_whole_state(model).is_some() {
+fn search_compact(model: &ClusterModel, folding: Folding) -> Result<Report, &'static str> {
+    if !properties::on_whole_state(model).is_empty() {
         return Err(WHOLE_STATE);
     }
 
@@ -194,7 +245,7 @@ fn search_compact(model: &ClusterModel) -> Result<Report, &'static str> {
     }
 
     // The folded form is worth trying even in a small cluster, because it covers more runs.
-    if found.is_empty() && model.form == Form::Fastest {
+    if found.is_empty() && folding == Folding::AfterQuickSearch {
         match search_folded(model) {
             Ok(report) => return Ok(report),
             Err(doubt) => model.progress.doubt.get_or_init(|| doubt),
@@ -221,12 +272,9 @@ fn search_compact(model: &ClusterModel) -> Result<Report, &'static str> {
     Ok(Report::new(states, outcome))
 }
 
-/// Searches the [folded form](crate::folded) of a model. Succeeds only if all properties hold.
+/// Searches the [folded form](crate::folded) of a model. Succeeds only if all properties hold, apart from
+/// those that may look at the whole state.
 fn search_folded(model: &ClusterModel) -> Result<Report, Doubt> {
-    if properties::first_on_whole_state(model).is_some() {
-        return Err(Doubt::Unsupported(WHOLE_STATE));
-    }
-
     let folded = FoldedModel::new(model);
     model.progress.is_folded.store(true, Relaxed);
     let checker = wait(model, limited(model, folded.clone(), model.steps_max).spawn_bfs());
@@ -344,9 +392,11 @@ fn run_checker(model: &ClusterModel, length: usize) -> impl Checker<ClusterModel
 
 /// Waits for the end of a search, and publishes its progress meanwhile.
 fn wait<M: Model, C: Checker<M>>(model: &ClusterModel, checker: C) -> C {
+    let mut pause = PAUSE_MIN;
     while !checker.is_done() {
         model.progress.states.store(checker.unique_state_count(), Relaxed);
-        thread::sleep(Duration::from_millis(5));
+        thread::sleep(pause);
+        pause = PAUSE_MAX.min(pause + pause / 4);
     }
     checker.join()
 }
@@ -356,157 +406,8 @@ impl Report {
     pub fn new(states: usize, outcome: Outcome) -> Self {
         Self { states, is_folded: false, outcome }
     }
-}
 
-impl Counterexample {
-    /// Returns the name of the first property that the run violates.
-    pub fn property(&self) -> &'static str {
-        self.findings[0].property
-    }
-
-    /// Returns the shortest of the counterexamples that a search has found, for any property.
-    fn from_checker(checker: &impl Checker<ClusterModel>) -> Option<Self> {
-        let model = checker.model();
-        let mut runs = Vec::new();
-        for property in model.properties() {
-            if property.expectation != Expectation::Sometimes {
-                runs.extend(checker.discovery(property.name).map(|path| path.into_actions()));
-            }
-        }
-
-        let shortest = runs.into_iter().min_by_key(Vec::len)?;
-        Some(Self::confirm(model, &shortest).expect("a property depends only on the state"))
-    }
-
-    /// Returns a run up to its first violation, if it has one.
-    fn confirm(model: &ClusterModel, actions: &[Action]) -> Option<Self> {
-        let mut state = model.init_states().remove(0);
-        let mut run = Self {
-            findings: properties::findings(model, &state),
-            is_shortest: false,
-            model: model.clone(),
-            steps: Vec::new(),
-            searched: 0,
-        };
-
-        while run.findings.is_empty() {
-            state = run.take(actions.get(run.searched)?.clone());
-            run.findings = properties::findings(model, &state);
-            run.searched += 1;
-        }
-
-        // The run ends here if the first violation needs no continuation.
-        if run.findings[0].is_eventual {
-            run.add_continuation(&state);
-        } else {
-            run.findings.retain(|finding| !finding.is_eventual);
-        }
-        Some(run)
-    }
-
-    /// Appends the continuation from the last state, in which a liveness property fails.
-    fn add_continuation(&mut self, last: &State) {
-        let continuation = FairRun::of(&self.model, last).expect("a property has judged it");
-
-        // End at the first step that violates a safety property, and report that property instead. The steps
-        // after it would only distract the reader.
-        for step in &continuation.steps {
-            self.steps.push(step.clone());
-            if properties::is_unsafe(&self.model, &step.state) {
-                self.findings = properties::findings(&self.model, &step.state);
-                self.findings.retain(|finding| !finding.is_eventual);
-                return;
-            }
-        }
-
-        for Finding { violation, .. } in &mut self.findings {
-            if violation.breaks == Some(PROGRESS)
-                && let Some(reason) =
-                    diagnosis::stuck_request(&self.model, &self.steps, &continuation.ending.state)
-            {
-                violation.reason = reason;
-            }
-        }
-    }
-
-    /// Appends a step, and returns the state after it.
-    fn take(&mut self, action: Action) -> State {
-        let before = self.state_before(self.steps.len());
-        let state =
-            self.model.next_state(&before, action.clone()).expect("the search has taken this step");
-        self.steps.push(Step { action, state: state.clone() });
-        state
-    }
-
-    fn state_before(&self, index: usize) -> State {
-        match self.steps[..index].last() {
-            Some(step) => step.state.clone(),
-            None => self.model.init_states().remove(0),
-        }
-    }
-
-    /// Returns the part of a URL that opens this run in stateright's explorer, such as `#/steps/0/2/1`.
-    ///
-    /// The model may not offer all steps of a continuation, for example its retries. The link then ends at
-    /// the last state in which the explorer can show the violation.
-    pub fn url_fragment(&self) -> String {
-        let mut fragment = String::from("#/steps/0");
-        let mut violating = fragment.clone();
-
-        for (index, step) in self.steps.iter().enumerate() {
-            let mut offered = Vec::new();
-            self.model.actions(&self.state_before(index), &mut offered);
-            let Some(choice) = offered.iter().position(|other| *other == step.action) else {
-                break;
-            };
-
-            fragment += &format!("/{choice}");
-            if !properties::findings(&self.model, &step.state).is_empty() {
-                violating.clone_from(&fragment);
-            }
-        }
-        violating
-    }
-}
-
-impl fmt::Display for Counterexample {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.searched == 0 {
-            writeln!(f, "     The initial state is enough.")?;
-        }
-        for (index, Step { action, state }) in self.steps.iter().enumerate() {
-            if index == self.searched {
-                writeln!(
-                    f,
-                    "     From here on, every timer fires in turn, and every message arrives."
-                )?;
-            }
-            writeln!(f, "{:>3}. {}", index + 1, self.model.format_action(action))?;
-
-            let before = self.state_before(index);
-            for (actor, actor_state) in state.actor_states.iter().enumerate() {
-                if *actor_state != before.actor_states[actor] {
-                    writeln!(f, "       {}: {actor_state:?}", self.model.name(Id::from(actor)))?;
-                }
-            }
-        }
-        if self.findings[0].is_eventual && self.steps.len() == self.searched {
-            writeln!(
-                f,
-                "     From here on, nothing happens: no message is in flight, and no timer sends one."
-            )?;
-        }
-
-        let length_max = self.model.cluster.run_length_max();
-        if self.steps.len() - self.searched >= length_max {
-            writeln!(
-                f,
-                "     A continuation counts as endless after {length_max} steps, so it ends here."
-            )?;
-        }
-
-        let reasons: Vec<_> =
-            self.findings.iter().map(|finding| &*finding.violation.reason).collect();
-        write!(f, "\nWhy: {}.", reasons.join(".\n").replace('\n', "\n     "))
+    fn doubtful(doubt: Doubt) -> Self {
+        Self::new(0, Outcome::Unfinished(Obstacle::Doubt(doubt)))
     }
 }

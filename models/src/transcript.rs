@@ -1,8 +1,16 @@
 //! A service that remembers the order of execution, for checkers. It is not meant for applications.
 
-use chinwag_proto::service::{AppliedUpdate, Encoding, Service};
+use crate::script;
+use chinwag_proto::{
+    actor::Line,
+    causal::{ClientId, RequestId, Update},
+    service::{AppliedUpdate, Encoding, Service},
+};
 use serde::{Deserialize, Serialize};
 use std::fmt;
+
+/// The first number under which a transcript lists a repeated operation. It is far from the usual ones.
+const FIRST_ALIAS: u8 = 101;
 
 /// The executed operations in the order of execution.
 ///
@@ -10,7 +18,65 @@ use std::fmt;
 /// which order. This deliberately breaks the requirement of [`Service`] that concurrent updates commute:
 /// replicas that apply them in different orders have different transcripts.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Transcript(pub Vec<u8>);
+#[serde(transparent)]
+pub struct Transcript(pub Vec<u8>, #[serde(skip)] pub(crate) Repeats);
+
+/// The updates of a cluster that have the same operation as an earlier one, each with an unused number.
+///
+/// The protocol sees equal operations, so a duplicate check by content mistakes them for each other. But a
+/// transcript lists the unused number, so that the properties can still tell all updates apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Repeats(pub(crate) &'static [Repeat]);
+
+/// The request `id` writes `op` again, and a transcript lists it as `alias`.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Repeat {
+    pub id: RequestId,
+    pub op: u8,
+    pub alias: u8,
+}
+
+impl Repeats {
+    /// Finds the repeated operations in the scripts of all clients. Panics if these have over 256 updates.
+    pub(crate) fn of(scripts: &[Vec<Line<Transcript>>]) -> Self {
+        let written: Vec<_> = scripts.iter().flatten().filter_map(script::written).collect();
+        let numbers = (FIRST_ALIAS..=u8::MAX).chain(0..FIRST_ALIAS);
+        let mut unused = numbers.filter(|number| !written.contains(number));
+
+        let mut earlier = Vec::new();
+        let mut repeats = Vec::new();
+        for (client, lines) in (0..).map(ClientId).zip(scripts) {
+            for (index, line) in lines.iter().enumerate() {
+                let Some(op) = script::written(line) else { continue };
+                if earlier.contains(&op) {
+                    let alias = unused.next().expect("there is a number for each update");
+                    repeats.push(Repeat {
+                        id: script::request_id(client, lines, index),
+                        op,
+                        alias,
+                    });
+                }
+                earlier.push(op);
+            }
+        }
+
+        // Each state of each replica has this list, and must be cheap to clone.
+        Self(repeats.leak())
+    }
+
+    /// Returns the number under which a transcript lists an update.
+    pub(crate) fn listed(self, id: RequestId, op: u8) -> u8 {
+        let repeat = self.0.iter().find(|repeat| repeat.id == id && repeat.op == op);
+        repeat.map_or(op, |repeat| repeat.alias)
+    }
+}
+
+impl Transcript {
+    /// Returns the number under which this transcript lists an update.
+    pub(crate) fn listed(&self, update: &Update<Self>) -> u8 {
+        self.1.listed(update.id, update.op)
+    }
+}
 
 impl Service for Transcript {
     const ENCODING: Encoding = Encoding::Compact;
@@ -19,7 +85,7 @@ impl Service for Transcript {
     type Answer = Vec<u8>;
 
     fn apply(&mut self, update: AppliedUpdate<'_, u8>) {
-        self.0.push(*update.op);
+        self.0.push(self.1.listed(update.id, *update.op));
     }
 
     fn answer(&self, (): &()) -> Vec<u8> {

@@ -25,9 +25,12 @@ pub struct Witness {
 }
 
 /// The witness of a cluster from the command line, whose purpose we do not know.
-pub const APPLIED_UPDATE: Witness = Witness {
-    name: "a replica applies an update",
-    occurs: |_, state| replicas(state).any(|(_, replica)| !replica.value().0.is_empty()),
+pub const SERVED_REQUEST: Witness = Witness {
+    name: "a replica applies an update, or a client gets an answer",
+    occurs: |_, state| {
+        replicas(state).any(|(_, replica)| !replica.value().0.is_empty())
+            || state.actor_states.iter().any(|actor| !actor.answers().is_empty())
+    },
 };
 
 // ---- hard cases for a consistent service ----

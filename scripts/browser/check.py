@@ -183,8 +183,11 @@ def stateright_shows_each_kind_of_violation(page, program, pictures):
         try:
             page.look(1280, 700)
             page.open(explorer.stateright)
-            for text in ["replicas eventually apply", "VIOLATED", reason, "executed operation table"]:
+            for text in ["VIOLATED", "Guarantee: ", reason, f"Seeded bug: {bug}", "executed operation table"]:
                 page.wait(f"document.body.innerText.includes('{text}')")
+            assert not re.search("holds:|Run to completion|Current state[?]", page.evaluate("document.body.innerText"))
+            equal(page.evaluate("""document.querySelector('.main-flex-right').getBoundingClientRect().top
+                - document.querySelector('nav').getBoundingClientRect().top"""), 0)
             if pictures:
                 page.picture(os.path.join(pictures, f"{name}.png"))
         finally:

@@ -1,11 +1,15 @@
 //! The program `check`: verifies the actors of the protocol with stateright, shows them in its explorer, and
 //! runs them over UDP. The program `check-all` has the models for the rest of chinwag.
 //!
-//! `verify.rs` runs the checker and the explorer, and `spawn.rs` runs an actor, whose state `state_file.rs`
-//! saves. `own_cluster.rs` reads a cluster from the command line. The models themselves are in `models/src/`.
+//! `plan.rs` runs the searches, and `verify.rs` prints their verdict. `explore.rs` starts the explorer, and
+//! `page.rs` writes what it shows. `spawn.rs` runs an actor, whose state `state_file.rs` saves.
+//! `own_cluster.rs` reads a cluster from the command line. The models themselves are in `models/src/`.
 
+mod explore;
 mod notation;
 mod own_cluster;
+mod page;
+mod plan;
 mod spawn;
 mod state_file;
 mod verify;
@@ -14,13 +18,15 @@ mod watch;
 use chinwag_models::{
     clusters::{CLUSTERS, Cluster, Feature},
     model::{ClusterModel, Form},
-    properties,
+    programs, properties,
     seeded_bugs::{
         self, Variant,
         causal::{self, Effect},
     },
+    validation,
 };
 use clap::{Args, Parser, Subcommand, error::ContextKind};
+use plan::Plan;
 use std::{
     env,
     error::Error,
@@ -35,6 +41,7 @@ const EXAMPLES: &str = "\
 Examples:
   check --seeded-bug \"answers too early\"              see a counterexample
   check explore --seeded-bug \"answers too early\"      open it in a browser
+  check --size 5                                      verify every program of up to five requests
   check --replicas 3                                  verify the textbook's bulletin board
   check --client \"write:1@rm0 read\" --with crashes    verify a cluster of your own
 
@@ -48,10 +55,12 @@ Requests, for --client. The first client is fe0, and the replicas are rm0, rm1 a
   read             reads the value
   write:7@rm1      goes to rm1 first. Without `@`, the search tries every replica
   tell:1           sends a message to the later client fe1, which passes on all that this one has seen
-  listen           waits for such a message";
+  listen           waits for such a message
 
-/// Maximum number of steps in a cluster of your own, or with a property of your own. Such a search takes
-/// about a gigabyte.
+A number can be written twice. Values then list the second write under an unused number.";
+
+/// Maximum number of steps in a program, in a cluster of your own, or with a property of your own. Such a
+/// search takes about a gigabyte.
 const OWN_STEPS_MAX: usize = 10_000_000;
 
 /// Maximum number of steps in a search with `--plain` or `--in-flight`, which can take minutes and
@@ -64,7 +73,7 @@ const WIDER_STEPS_MAX: usize = 50_000_000;
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
-    /// List the models, the seeded bugs, and the parts of a cluster of your own
+    /// List the models, the scopes of the programs, the seeded bugs, and the parts of a cluster of your own
     #[arg(long, exclusive = true)]
     list: bool,
     #[command(flatten)]
@@ -87,18 +96,23 @@ enum Command {
 
 #[derive(Args)]
 struct ModelOptions {
-    /// Search only this model; may be repeated
+    /// Search only this model, and no programs; may be repeated
     #[arg(long)]
     model: Vec<String>,
+    /// After the models, search every program of up to N requests at two replicas, and shorter ones in the
+    /// other scopes. Each further request takes about ten times as long [default: 4]
+    #[arg(long, value_name = "N", conflicts_with = "model")]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=programs::SIZE_MAX as i64))]
+    size: Option<u8>,
     /// Put this seeded bug into the protocol; a part of its name is enough
     #[arg(long, value_name = "BUG")]
     seeded_bug: Option<String>,
-    /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound, or 1
-    /// for a cluster of your own. The folded form needs no such bound
+    /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound, 2
+    /// for a program, or 1 for a cluster of your own. The folded form needs no such bound
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
-    /// Give up after trying N steps in one model [default: 10000000 for a cluster or a property of your own,
-    /// 50000000 with --plain or for a model with --in-flight]
+    /// Give up after trying N steps in one model [default: 10000000 for a program, and for a cluster or a
+    /// property of your own, 50000000 with --plain or for a model with --in-flight]
     #[arg(long, value_name = "N")]
     steps_max: Option<NonZeroUsize>,
     #[command(flatten)]
@@ -157,8 +171,8 @@ fn parse_arguments() -> Cli {
 fn run(cli: Cli) -> Result<Exit> {
     match cli.command {
         None if cli.list => list(),
-        None => verify::verify(&cli.options.models()?, &cli.options.to_arguments()),
-        Some(Command::Explore { options, port }) => verify::explore(&options.models()?, port),
+        None => verify::verify(&cli.options.plan()?),
+        Some(Command::Explore { options, port }) => explore::explore(&options.plan()?, port),
         Some(Command::Spawn(options)) => spawn::spawn(&options),
     }
 }
@@ -168,13 +182,17 @@ fn list() -> Result<Exit> {
 
     writeln!(out, "Models, for --model:")?;
     for cluster in CLUSTERS {
-        writeln!(out, "\n{}", verify::describe(cluster))?;
+        writeln!(out, "\n{}", plan::describe(cluster))?;
     }
 
-    writeln!(out, "\nSeeded bugs, for --seeded-bug:\n")?;
+    writeln!(out, "\nScopes, in which every program is searched. --size raises their requests:\n")?;
+    writeln!(out, "{}", plan::describe_scopes(&programs::scopes(programs::SIZE)))?;
+
+    writeln!(out, "Seeded bugs, for --seeded-bug:\n")?;
     for (name, effect) in causal::BUGS {
         match effect {
             Effect::FailsIn(model) => writeln!(out, "  {name:<46} fails in `{model}`")?,
+            Effect::FailsInProgram => writeln!(out, "  {name:<46} fails in a program")?,
             Effect::KeepsGuarantees(reason) => {
                 writeln!(out, "  {name:<46} keeps the guarantees: {reason}")?
             }
@@ -189,58 +207,60 @@ fn list() -> Result<Exit> {
 }
 
 impl ModelOptions {
-    /// Returns the selected models.
-    fn models(&self) -> Result<Vec<ClusterModel>> {
-        let variant = match &self.seeded_bug {
-            Some(bug) => find_bug(bug)?,
-            None => Variant::CORRECT,
-        };
-        let own_cluster = self.own_cluster.cluster()?;
-        let clusters = if let Some(cluster) = own_cluster {
-            vec![cluster]
+    /// Returns all that the options select.
+    fn plan(&self) -> Result<Plan> {
+        let seeded_bug = self.seeded_bug.as_deref().map(find_bug).transpose()?;
+        let variant = seeded_bug.map_or(Variant::CORRECT, Variant::with_bug);
+
+        let mut models = Vec::new();
+        let mut scopes = Vec::new();
+        if let Some(cluster) = self.own_cluster.cluster()? {
+            models.push(self.model(cluster, variant, self.own_cluster.form())?);
         } else if self.model.is_empty() {
-            CLUSTERS.to_vec()
-        } else {
-            let mut named = Vec::new();
-            for (index, name) in self.model.iter().enumerate() {
-                if !self.model[..index].contains(name) {
-                    named.push(find_cluster(name)?);
-                }
+            for cluster in CLUSTERS {
+                models.push(self.model(*cluster, variant, Form::Plain)?);
             }
-            named
-        };
+            scopes = programs::scopes(self.size.map_or(programs::SIZE, usize::from));
+        }
+        for (index, name) in self.model.iter().enumerate() {
+            if !self.model[..index].contains(name) {
+                models.push(self.model(find_cluster(name)?, variant, Form::Plain)?);
+            }
+        }
 
-        let models = clusters.into_iter().map(|cluster| {
-            // A reader can edit the built-in models too.
-            own_cluster::validate_scripts(&cluster).map_err(|error| {
-                format!("the model `{}` in models/src/clusters.rs: {error}", cluster.name)
-            })?;
-
-            let mut model = ClusterModel::new(cluster, variant);
-            if own_cluster.is_some() {
-                model.form = self.own_cluster.form();
-            }
-            if let Some(bound) = self.in_flight {
-                model.cluster.gossip_in_flight = bound.into();
-            }
-            if let Some(steps_max) = self.steps_max {
-                model.steps_max = steps_max.get();
-            } else if model.form != Form::Plain {
-                model.steps_max = OWN_STEPS_MAX;
-            } else if own_cluster.is_some() || self.in_flight.is_some() {
-                model.steps_max = WIDER_STEPS_MAX;
-            } else if properties::first_on_whole_state(&model).is_some() {
-                model.steps_max = OWN_STEPS_MAX;
-            }
-            properties::validate(&model)?;
-            Ok(model)
-        });
-        models.collect()
+        let programs = programs::all(&scopes).into_iter();
+        let programs = programs.map(|cluster| self.model(cluster, variant, Form::Fastest));
+        let programs = programs.collect::<Result<_>>()?;
+        Ok(Plan { models, scopes, programs, seeded_bug, arguments: self.to_arguments() })
     }
 
-    /// Formats all options except `--model` as arguments, to append to a suggested command.
+    /// Returns the model of one cluster, with the bounds that the options ask for.
+    fn model(&self, cluster: Cluster, variant: Variant, form: Form) -> Result<ClusterModel> {
+        // A reader can edit the built-in models too.
+        own_cluster::validate_scripts(&cluster).map_err(|error| {
+            format!("the model `{}` in models/src/clusters.rs: {error}", cluster.name)
+        })?;
+
+        let mut model = ClusterModel { form, ..ClusterModel::new(cluster, variant) };
+        if let Some(bound) = self.in_flight {
+            model.cluster.gossip_in_flight = bound.into();
+        }
+        if let Some(steps_max) = self.steps_max {
+            model.steps_max = steps_max.get();
+        } else if form != Form::Plain {
+            model.steps_max = OWN_STEPS_MAX;
+        } else if !plan::is_model(&cluster) || self.in_flight.is_some() {
+            model.steps_max = WIDER_STEPS_MAX;
+        } else if !model.invariants.is_empty() || !properties::on_whole_state(&model).is_empty() {
+            model.steps_max = OWN_STEPS_MAX;
+        }
+        validation::validate(&model)?;
+        Ok(model)
+    }
+
+    /// Formats the options that concern every cluster as arguments, to append to a suggested command.
     fn to_arguments(&self) -> String {
-        let mut arguments = self.own_cluster.to_arguments();
+        let mut arguments = String::new();
         if let Some(bug) = &self.seeded_bug {
             arguments += &format!(" --seeded-bug \"{bug}\"");
         }
@@ -262,8 +282,8 @@ fn find_cluster(name: &str) -> Result<Cluster> {
     })
 }
 
-/// Returns the protocol with the seeded bug named `text`. A part of the name is enough if it is unambiguous.
-fn find_bug(text: &str) -> Result<Variant> {
+/// Returns the whole name of a seeded bug. A part of the name is enough if it is unambiguous.
+fn find_bug(text: &str) -> Result<&'static str> {
     let mut matches: Vec<_> = causal::BUGS.iter().filter(|(name, _)| name.contains(text)).collect();
     if matches.iter().any(|(name, _)| *name == text) {
         matches.retain(|(name, _)| *name == text);
@@ -274,7 +294,7 @@ fn find_bug(text: &str) -> Result<Variant> {
             if let Effect::KeepsGuarantees(reason) = effect {
                 eprintln!("note: \"{name}\" should keep the guarantees: {reason}");
             }
-            Ok(Variant::with_bug(name))
+            Ok(name)
         }
         [] if seeded_bugs::variants().any(|(name, _)| name.contains(text)) => Err(format!(
             "\"{text}\" is a bug outside the causal protocol, so these models would not run it; use check-all"

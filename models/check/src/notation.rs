@@ -1,4 +1,5 @@
-//! Explains the notation of a counterexample. The `Debug` output of the protocol's types defines it.
+//! Explains the notation of a counterexample, in the terminal and in the explorer. The `Debug` output of the
+//! protocol's types defines it.
 
 /// One piece of notation.
 struct Entry {
@@ -26,6 +27,9 @@ const ENTRIES: &[Entry] = &[
     Entry { marker: ": value ", example: "log [rm0:3] at [3,0]", meaning: "the update log, and the replica timestamp, which counts records without gaps" },
     Entry { marker: ": value ", example: "executed [fe0#0]", meaning: "the executed operation table" },
     Entry { marker: ": value ", example: "table [[3,0], [0,0]]", meaning: "the timestamp table: what each replica is known to have" },
+    Entry { marker: "  update log ", example: "<rm0, ts, op, prev, id>", meaning: "a record: its origin, its timestamp, its operation, its dependencies and its request" },
+    Entry { marker: " chooses ", example: "fe0 chooses rm1", meaning: "the front end sends its request to this replica" },
+    Entry { marker: "Random((", example: "Random((1, ...))", meaning: "in the diagram, that choice of rm1" },
 ];
 
 /// Returns a line for each piece of notation that occurs in a printed run.

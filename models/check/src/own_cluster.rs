@@ -15,12 +15,14 @@ pub const NAME: &str = "your cluster";
 
 /// The arguments for a small cluster.
 pub const EXAMPLE: &str = r#"--replicas 2 --client "write:1@rm0 read@rm1" --with crashes"#;
-const TWO_WRITERS: &str = r#"--client "write:1 read" --client "write:2 read""#;
 const TELL: &str = r#"--client "write:1 tell:1" --client "listen read""#;
 const RING: &str = r#"--replicas 3 --client "write:1@rm0 read@rm2" --with ring,relays"#;
 const COPIES: &str = r#"--replicas 2 --client "write:1@rm0 read" --with copies"#;
 const ONE_WAY: &str = r#"--client "write:1@rm0 read@rm1" --with one-way-links"#;
 const FORGED: &str = r#"--client "write:1@rm1" --client "write:2@rm0" --with forged-timestamp"#;
+
+/// Maximum number of writes of all clients.
+const WRITES_MAX: usize = 256;
 
 /// The clients without `--client`. One posts a message, one reads and replies, and one only reads.
 const BULLETIN_BOARD: &[&str] = &["write:1@rm0", "read write:2", "read read"];
@@ -37,7 +39,7 @@ const IN_CHECK_ALL: [(&[&str], &str); 7] = [
 ];
 
 #[derive(Args, Default, PartialEq)]
-#[group(id = "own_cluster", conflicts_with = "model")]
+#[group(id = "own_cluster", conflicts_with_all = ["model", "size"])]
 #[command(next_help_heading = "A cluster of your own")]
 pub struct Options {
     /// A client's requests, such as "write:1@rm0 read"; repeat it for each client. --list explains them
@@ -75,7 +77,7 @@ impl Options {
         let features = self.with.iter().map(|name| find_feature(name.trim()));
         let cluster = Cluster {
             name: NAME,
-            witness: witnesses::APPLIED_UPDATE,
+            witness: witnesses::SERVED_REQUEST,
             replicas: self.replicas.unwrap_or(2),
             clients: if self.client.is_empty() {
                 BULLETIN_BOARD
@@ -102,27 +104,22 @@ impl Options {
             Form::Fastest
         }
     }
+}
 
-    /// Formats the options as arguments, each after a space.
-    pub fn to_arguments(&self) -> String {
-        let mut arguments = String::new();
-        if let Some(replicas) = self.replicas {
-            arguments += &format!(" --replicas {replicas}");
-        }
-        for words in &self.client {
-            arguments += &format!(" --client \"{words}\"");
-        }
-        if let Some(retries) = self.retries {
-            arguments += &format!(" --retries {retries}");
-        }
-        for name in &self.with {
-            arguments += &format!(" --with {}", name.trim());
-        }
-        if self.plain {
-            arguments += " --plain";
-        }
-        arguments
+/// Formats the options that describe a cluster, each after a space.
+pub fn to_arguments(cluster: &Cluster) -> String {
+    let mut arguments = format!(" --replicas {}", cluster.replicas);
+    for words in cluster.clients {
+        arguments += &format!(" --client \"{words}\"");
     }
+    if cluster.retries > 0 {
+        arguments += &format!(" --retries {}", cluster.retries);
+    }
+    if !cluster.features.is_empty() {
+        let names: Vec<_> = cluster.features.iter().map(|feature| feature.name()).collect();
+        arguments += &format!(" --with {}", names.join(","));
+    }
+    arguments
 }
 
 /// Says which parts of a server's gossip a cluster leaves out, and how to add them.
@@ -183,7 +180,7 @@ pub fn validate_scripts(cluster: &Cluster) -> Result<Vec<Script>, String> {
     let scripts = cluster.clients.iter().map(|words| parse_script(words, cluster.replicas));
     let scripts = scripts.collect::<Result<Vec<_>, _>>()?;
 
-    validate_writes(cluster, &scripts)?;
+    validate_writes(&scripts)?;
     validate_messages(&scripts)?;
     Ok(scripts)
 }
@@ -222,24 +219,13 @@ fn parse_word(word: &str, replicas: u16) -> Result<Line<Transcript>, String> {
     Ok(line)
 }
 
-/// The properties identify an update by its number, and say nothing about a cluster without updates.
-fn validate_writes(cluster: &Cluster, scripts: &[Script]) -> Result<(), String> {
-    let words = cluster.clients.iter().flat_map(|words| words.split_whitespace());
-    let mut written = Vec::new();
-    for (word, line) in words.zip(scripts.iter().flatten()) {
-        let Some(number) = script::written(line) else { continue };
-        if written.contains(&number) {
-            let problem = format!(
-                "--client: `{word}` writes {number} a second time. Give each update a number of its own, \
-                 because the checks tell updates apart by their numbers"
-            );
-            return refuse(&problem, TWO_WRITERS);
-        }
-        written.push(number);
-    }
-
-    if written.is_empty() {
-        return refuse("no --client has a `write`, so there is nothing to replicate", EXAMPLE);
+/// The properties tell updates apart by a number from 0 to 255, which a repeated write gets too.
+fn validate_writes(scripts: &[Script]) -> Result<(), String> {
+    let writes = scripts.iter().flatten().filter_map(script::written).count();
+    if writes > WRITES_MAX {
+        let problem =
+            format!("--client: the scripts have {writes} writes, and the limit is {WRITES_MAX}");
+        return refuse(&problem, EXAMPLE);
     }
     Ok(())
 }

@@ -1,22 +1,23 @@
-//! The two commands that run the model checker: `verify` prints a verdict, and `explore` serves stateright's
-//! explorer.
+//! Prints the verdict of `check`, with the counterexample or the reason why there is no verdict. `plan.rs`
+//! does the searches.
 
-use crate::{Exit, Result, notation, own_cluster, watch};
+use crate::{
+    Exit, Result, notation, own_cluster,
+    plan::{self, Plan, Worst, describe, is_model},
+};
 use chinwag_models::{
-    clusters::{CLUSTERS, Cluster},
-    explorer,
+    clusters::CLUSTERS,
+    counterexample::Counterexample,
     folded::Doubt,
     model::{ClusterModel, Form},
-    properties::{self, CONSISTENCY, GUARANTEES, Guarantee},
-    search::{Counterexample, Obstacle, Outcome, Report},
+    programs::{self, Scope},
+    properties::{self, CONSISTENCY, CONVERGENCE, Finding, GUARANTEES, Guarantee},
+    search::{Obstacle, Outcome},
 };
-use stateright::{Model, actor::LossyNetwork};
+use stateright::Model;
 use std::{
+    collections::BTreeSet,
     io::{self, Write},
-    net::{Ipv4Addr, SocketAddr, TcpListener},
-    ops::ControlFlow,
-    sync::atomic::Ordering::Relaxed,
-    thread,
 };
 
 const SHRINK: &str = "\
@@ -25,22 +26,58 @@ Or search a smaller cluster of your own. Each of these saves a large factor:
   - take away a replica, a request, or a feature
   - lower --retries, if you have any";
 
-/// Searches the models, and prints the verdict. After a violation, it suggests an `explore` command that ends
-/// with `arguments`.
-pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
-    let mut out = io::stdout();
+/// The results of all searches of a plan.
+struct Verdict<'a> {
+    plan: &'a Plan,
+    /// The result of the last search.
+    last: Worst,
+    /// The violations that any of the searches has found.
+    findings: Vec<Finding>,
+    /// The place of the last counterexample.
+    failed_in: Option<String>,
+}
 
-    let (model, outcome) = match models {
-        [model] if is_own(&model.cluster) => (model, search_own(model)?),
-        _ => search_all(models)?,
+/// Searches all that a plan has, and prints the verdict.
+pub fn verify(plan: &Plan) -> Result<Exit> {
+    let mut waived = Vec::new();
+    let mut findings = Vec::new();
+    let mut failed_in = None;
+
+    let last = loop {
+        let worst = plan.search(&waived)?;
+        print_outcome(plan, &worst)?;
+        if let Outcome::Violated(run) = &worst.outcome {
+            findings.extend_from_slice(&run.findings);
+            failed_in = Some(place(&worst.model));
+        }
+
+        let Some(waste) = worst.waste() else { break worst };
+        waived.extend(waste);
+        writeln!(
+            io::stdout(),
+            "\nThe other guarantees may still hold, so the search begins again for them.\n"
+        )?;
     };
+
+    let verdict = Verdict { plan, last, findings, failed_in };
+    verdict.print_guarantees()?;
+    verdict.print_own_properties()?;
+    verdict.print_last_lines()
+}
+
+/// Prints the cluster in which a search has not passed, and the counterexample or the reason.
+fn print_outcome(plan: &Plan, Worst { model, outcome }: &Worst) -> Result<()> {
+    let mut out = io::stdout();
     let cluster = &model.cluster;
-    if !is_own(cluster) && !matches!(outcome, Outcome::Holds) {
+    let arguments = plan.arguments_for(model);
+
+    // The search of a cluster from the command line has printed it already.
+    if cluster.name != own_cluster::NAME && !matches!(outcome, Outcome::Holds) {
         writeln!(out, "\n{}", describe(cluster))?;
     }
-    match &outcome {
-        Outcome::Holds => {}
-        Outcome::Violated(run) => print_counterexample(cluster, run, arguments)?,
+    match outcome {
+        Outcome::Holds => return Ok(()),
+        Outcome::Violated(run) => print_counterexample(run)?,
         Outcome::Vacuous(name) if *name == cluster.witness.name => writeln!(
             out,
             "\nThis model never reaches its situation, as witnesses.rs defines it, so it shows nothing."
@@ -51,64 +88,176 @@ pub fn verify(models: &[ClusterModel], arguments: &str) -> Result<Exit> {
         Outcome::Unfinished(obstacle) => writeln!(out, "\n{}", explain(*obstacle, model))?,
     }
 
-    print_guarantees(models, &outcome)?;
-    print_own_properties(model, &outcome)?;
-    print_verdict(model, &outcome, models.len())
+    if cluster.name == programs::NAME {
+        writeln!(out, "To search only this program: cargo run --bin check --{arguments}")?;
+    }
+    if let Outcome::Violated(_) = outcome {
+        writeln!(out, "To see it in a browser: cargo run --bin check -- explore{arguments}")?;
+    }
+    Ok(())
 }
 
-fn print_guarantees(models: &[ClusterModel], outcome: &Outcome) -> Result<()> {
-    let mut out = io::stdout();
-    let has_read = models.iter().any(|model| model.cluster.has_read());
+impl Verdict<'_> {
+    fn print_guarantees(&self) -> Result<()> {
+        let mut out = io::stdout();
 
-    writeln!(out, "\nThe guarantees of the gossip architecture:")?;
-    for guarantee in &GUARANTEES {
-        let text = guarantee.text;
-        let is_broken = |run: &Counterexample| {
-            run.findings.iter().any(|finding| finding.violation.breaks == Some(text))
-        };
+        writeln!(out, "\nThe guarantees of the gossip architecture:")?;
+        for guarantee in &GUARANTEES {
+            let text = guarantee.text;
+            let fails = self.findings.iter().any(|finding| finding.violation.breaks == Some(text));
 
-        if let Some(name) = missing_property(&models[0], guarantee) {
-            writeln!(
-                out,
-                "  SKIPPED {text} (not judged, because the property \"{name}\" is missing)"
-            )?;
-        } else if text == CONSISTENCY && !has_read {
-            writeln!(out, "  SKIPPED {text} (not judged, because no client reads)")?;
+            match self.reason_to_skip(guarantee) {
+                Some(reason) if !fails => {
+                    writeln!(out, "  SKIPPED {text} (not judged, because {reason})")?
+                }
+                _ => writeln!(out, "  {:<7} {text}", self.word(fails))?,
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the reason why the searches have had nothing to judge for a guarantee, if that is so.
+    fn reason_to_skip(&self, guarantee: &Guarantee) -> Option<String> {
+        let mut clusters = self.plan.models.iter().map(|model| &model.cluster);
+
+        if let Some(name) = missing_property(&self.last.model, guarantee) {
+            Some(format!("the property \"{name}\" is missing"))
+        } else if guarantee.text == CONSISTENCY && !clusters.any(|cluster| cluster.has_read()) {
+            Some("no client reads".into())
+        } else if guarantee.text == CONVERGENCE && !clusters.any(|cluster| cluster.has_write()) {
+            Some("no client writes".into())
         } else {
-            let fails = matches!(outcome, Outcome::Violated(run) if is_broken(run));
-            writeln!(out, "  {:<7} {text}", verdict_word(outcome, fails))?;
+            None
         }
     }
-    Ok(())
-}
 
-fn print_own_properties(model: &ClusterModel, outcome: &Outcome) -> Result<()> {
-    let mut out = io::stdout();
+    fn print_own_properties(&self) -> Result<()> {
+        let mut out = io::stdout();
+        let model = &self.last.model;
 
-    let added = properties::added(model);
-    if !added.is_empty() {
-        writeln!(out, "Your own properties:")?;
+        let mut names = Vec::from_iter(model.invariants.iter().map(|invariant| invariant.name));
+        names.extend(properties::added(model).iter().map(|property| property.name));
+        if !names.is_empty() {
+            writeln!(out, "Your own properties:")?;
+        }
+        for name in names {
+            let is_missed = matches!(self.last.outcome, Outcome::Vacuous(missed) if missed == name);
+            let fails = is_missed || self.findings.iter().any(|finding| finding.property == name);
+            writeln!(out, "  {:<7} {name}", self.word(fails))?;
+        }
+
+        if !self.plan.programs.is_empty() && matches!(self.last.outcome, Outcome::Holds) {
+            for name in properties::on_whole_state(model) {
+                writeln!(
+                    out,
+                    "\"{name}\" is judged only in the models, because it may look at the whole state.\n\
+                     An `Invariant` or an `eventually` is judged in every program too."
+                )?;
+            }
+        }
+        Ok(())
     }
-    for name in added.iter().map(|property| property.name) {
-        let fails = match outcome {
-            Outcome::Violated(run) => run.findings.iter().any(|finding| finding.property == name),
-            Outcome::Vacuous(missed) => *missed == name,
-            Outcome::Holds | Outcome::Unfinished(_) => false,
+
+    /// Returns the verdict on one statement. A search stops at its first failure, and then knows no more of
+    /// the other statements.
+    fn word(&self, fails: bool) -> &'static str {
+        if fails {
+            "FAILS"
+        } else if let Outcome::Holds = self.last.outcome {
+            "HOLDS"
+        } else {
+            "UNKNOWN"
+        }
+    }
+
+    fn print_last_lines(&self) -> Result<Exit> {
+        let mut out = io::stdout();
+        let Worst { model, outcome } = &self.last;
+        let lacks_property = GUARANTEES.iter().any(|one| missing_property(model, one).is_some());
+
+        let (exit, verdict) = match (&self.failed_in, outcome) {
+            (Some(place), Outcome::Holds) => {
+                (Exit::Failed, format!("FAILED in {place}. The rest holds in {}.", self.searched()))
+            }
+            (Some(place), _) => (Exit::Failed, format!("FAILED in {place}.")),
+            (None, Outcome::Holds) if lacks_property => (
+                Exit::Unknown,
+                format!(
+                    "UNKNOWN: nothing fails in {}, but a property is missing.",
+                    self.searched()
+                ),
+            ),
+            (None, Outcome::Holds) => (
+                Exit::Passed,
+                format!("PASSED in {}. This says nothing about larger clusters.", self.searched()),
+            ),
+            (None, Outcome::Violated(_) | Outcome::Vacuous(_)) => {
+                (Exit::Failed, format!("FAILED in {}.", place(model)))
+            }
+            (None, Outcome::Unfinished(_)) => {
+                (Exit::Unknown, format!("UNKNOWN: the search of {} is not complete.", place(model)))
+            }
         };
-        writeln!(out, "  {:<7} {name}", verdict_word(outcome, fails))?;
+        writeln!(out, "\n{verdict}")?;
+
+        if let (Exit::Passed, Some(first)) = (exit, self.plan.scopes.first())
+            && first.requests < programs::SIZE_MAX
+        {
+            writeln!(out, "For longer programs, add --size {}.", first.requests + 1)?;
+        }
+        writeln!(
+            out,
+            "For the rest of the protocol and the store, run check-all: cargo run -p chinwag-check-all"
+        )?;
+        Ok(exit)
     }
-    Ok(())
+
+    /// Names all that the plan has searched, with the sizes of its programs.
+    fn searched(&self) -> String {
+        let Plan { models, scopes, programs, .. } = self.plan;
+        if !is_model(&models[0].cluster) {
+            return place(&models[0]);
+        }
+
+        let models = format!("{} of {} models", models.len(), CLUSTERS.len());
+        if programs.is_empty() {
+            return models;
+        }
+        format!("{models}, and in all {} programs of up to {}", programs.len(), sizes(scopes))
+    }
 }
 
-/// Returns the verdict on one statement. A search stops at its first failure, and then knows no more of the
-/// other statements.
-fn verdict_word(outcome: &Outcome, fails: bool) -> &'static str {
-    if fails {
-        "FAILS"
-    } else if let Outcome::Holds = outcome {
-        "HOLDS"
-    } else {
-        "UNKNOWN"
+/// States the sizes of the scopes. The text has a line break.
+fn sizes(scopes: &[Scope]) -> String {
+    let mut plain = Vec::new();
+    let mut others = BTreeSet::new();
+    for scope @ Scope { replicas, requests, .. } in scopes {
+        if !scope.is_plain() {
+            others.insert(*requests);
+        } else if plain.is_empty() {
+            plain.push(format!("{} at {replicas} replicas", plan::requests(*requests)));
+        } else {
+            plain.push(format!("{requests} at {replicas} replicas"));
+        }
+    }
+
+    let plain = plain.join(", ");
+    match (others.first(), others.last()) {
+        (Some(min), Some(max)) if min < max => {
+            format!("{plain},\nand {min} to {max} with further features")
+        }
+        (Some(only), _) => format!("{plain},\nand {only} with further features"),
+        (None, _) => plain,
+    }
+}
+
+/// Names the cluster of a model in a sentence.
+fn place(model: &ClusterModel) -> String {
+    let cluster = &model.cluster;
+    match cluster.name {
+        name if is_model(cluster) => format!("the model `{name}`"),
+        programs::NAME => format!("a program of {}", plan::requests(cluster.requests())),
+        name => name.into(),
     }
 }
 
@@ -119,53 +268,19 @@ fn missing_property(model: &ClusterModel, guarantee: &Guarantee) -> Option<&'sta
     guarantee.properties.iter().copied().find(is_missing)
 }
 
-/// Prints the last lines, for a search of this number of models that has ended with `model`.
-fn print_verdict(model: &ClusterModel, outcome: &Outcome, models: usize) -> Result<Exit> {
-    let mut out = io::stdout();
-    let cluster = &model.cluster;
-    let lacks_property = GUARANTEES.iter().any(|one| missing_property(model, one).is_some());
-
-    let place = match outcome {
-        _ if is_own(cluster) => cluster.name.to_owned(),
-        Outcome::Holds => format!("{models} of {} models", CLUSTERS.len()),
-        _ => format!("the model `{}`", cluster.name),
-    };
-    let (exit, verdict) = match outcome {
-        Outcome::Holds if lacks_property => (
-            Exit::Unknown,
-            format!("UNKNOWN: nothing fails in {place}, but a property is missing."),
-        ),
-        Outcome::Holds => {
-            (Exit::Passed, format!("PASSED in {place}. This says nothing about larger clusters."))
-        }
-        Outcome::Violated(_) | Outcome::Vacuous(_) => (Exit::Failed, format!("FAILED in {place}.")),
-        Outcome::Unfinished(_) => {
-            (Exit::Unknown, format!("UNKNOWN: the search of {place} is not complete."))
-        }
-    };
-    writeln!(out, "\n{verdict}")?;
-    writeln!(
-        out,
-        "For the rest of the protocol and the store, run check-all: cargo run -p chinwag-check-all"
-    )?;
-    Ok(exit)
-}
-
-fn print_counterexample(cluster: &Cluster, run: &Counterexample, arguments: &str) -> Result<()> {
+fn print_counterexample(run: &Counterexample) -> Result<()> {
     let mut out = io::stdout();
     let steps = run.to_string();
-    let model = if is_own(cluster) { String::new() } else { format!(" --model {}", cluster.name) };
 
-    writeln!(out, "\nViolated: {}.", run.property())?;
+    writeln!(out, "\nViolated: {}", run.headline())?;
     writeln!(out, "\nNotation, by example:\n{}", notation::explain(&steps))?;
     let which = if run.is_shortest { "The shortest run of this model" } else { "A run" };
     writeln!(out, "{which}, with the new state of an actor below each step:\n{steps}")?;
-    writeln!(out, "To see it in a browser: cargo run --bin check -- explore{model}{arguments}")?;
     Ok(())
 }
 
 /// Says why a search has given up, and how to go on.
-fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
+pub fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
     let steps_max = model.steps_max;
     let reason = match obstacle {
         Obstacle::StepLimit => format!(
@@ -186,12 +301,7 @@ fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
              Hash all that `==` compares."
                 .into()
         }
-        Obstacle::Doubt(Doubt::TooLarge) => {
-            format!("{}.\nA higher --steps-max may help.\n{SHRINK}", Doubt::TooLarge)
-        }
-        Obstacle::Doubt(doubt) => {
-            format!("{doubt}.\nTo look for a counterexample, leave out --folded.")
-        }
+        Obstacle::Doubt(doubt) => return explain_doubt(doubt, model),
         Obstacle::Nondeterminism => "a handler has had different results for the same input.\n\
              Look for a random number, a clock, a `static` or the order of a `HashMap`."
             .into(),
@@ -201,217 +311,30 @@ fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
     format!("The search has given up, because {reason}")
 }
 
-/// Serves stateright's explorer for the model that fails, or else for the first one.
-pub fn explore(models: &[ClusterModel], port: u16) -> Result<Exit> {
-    let mut out = io::stdout();
+/// Says why the folded form has given no verdict, what else the search has tried, and how to go on.
+fn explain_doubt(doubt: Doubt, model: &ClusterModel) -> String {
+    let bound = model.cluster.gossip_in_flight;
+    let mut text = format!("The folded form gives no verdict, because {doubt}.\n");
 
-    // Bind the port now to fail early. Stateright would notice only after the search, and then panic.
-    let reserved = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
-        .map_err(|error| format!("cannot listen on port {port}: {error}; try --port"))?;
-    let address = reserved.local_addr()?;
-
-    // The explorer needs no search, so a single model opens at once, even if its search takes long.
-    let is_single = models.len() == 1;
-    let (model, outcome) =
-        if is_single { (&models[0], Outcome::Holds) } else { search_all(models)? };
-    writeln!(out, "\n{}\n", describe(&model.cluster))?;
-    if print_finding(model, &outcome, address)?.is_break() {
-        return Ok(Exit::Unknown);
+    if model.form != Form::Folded {
+        text += &format!(
+            "A weaker search, with a bound of {bound} on the gossip in flight, has found no violation. \
+             That is no pass.\n"
+        );
     }
-
-    drop(reserved);
-    let served = model.clone();
-    let explorer = thread::spawn(move || explorer::explore(served, address));
-    writeln!(out, "Stateright's explorer: http://{address}/#/steps/0  (Ctrl-C to stop)")?;
-
-    if is_single && print_finding(model, &watch::search(model).outcome, address)?.is_break() {
-        return Ok(Exit::Unknown);
-    }
-    explorer.join().map_err(|_| "the explorer has stopped, because of the panic above")?;
-    Ok(Exit::Passed)
-}
-
-/// Prints the link to a counterexample in the explorer at `address`, or the reason why the search has given
-/// up. Returns `Break` if the process must end.
-fn print_finding(
-    model: &ClusterModel,
-    outcome: &Outcome,
-    address: SocketAddr,
-) -> Result<ControlFlow<()>> {
-    let mut out = io::stdout();
-
-    match outcome {
-        Outcome::Holds | Outcome::Vacuous(_) => {}
-        Outcome::Violated(run) => {
-            writeln!(out, "Violated: {}.", run.property())?;
-            writeln!(out, "The counterexample:    http://{address}/{}", run.url_fragment())?;
-        }
-        Outcome::Unfinished(obstacle) => {
-            writeln!(out, "{}", explain(*obstacle, model))?;
-            if *obstacle == Obstacle::Memory {
-                writeln!(out, "To explore this model without a long search, add --steps-max 1.")?;
-            }
-            if must_exit(*obstacle) {
-                return Ok(ControlFlow::Break(()));
-            }
-        }
-    }
-    Ok(ControlFlow::Continue(()))
-}
-
-/// Prints a cluster from the command line, and the number of its states.
-fn search_own(model: &ClusterModel) -> Result<Outcome> {
-    let mut out = io::stdout();
-    writeln!(out, "{}", describe(&model.cluster))?;
-    if let Some(omissions) = own_cluster::omissions(&model.cluster) {
-        writeln!(out, "{omissions}")?;
-    }
-    if let Some(name) = properties::first_on_whole_state(model) {
-        writeln!(
-            out,
-            "The property \"{name}\" may look at the whole state, which only the plain form has.\n\
-             That is far slower. Keep the cluster as small as those that --list shows."
-        )?;
-    }
-    writeln!(out)?;
-
-    let Report { states, is_folded, outcome } = watch::search(model);
-    if is_folded {
-        if let Outcome::Holds = outcome {
-            print_coverage_of_folded_form(&model.cluster, states)?;
-        }
-        return Ok(outcome);
-    }
-
-    if let Some(doubt) = model.progress.doubt.get() {
-        writeln!(out, "The folded form gives no verdict, because {doubt}.")?;
-    }
-    if let Some(reason) = model.progress.plain_form_reason.get() {
-        writeln!(out, "This is the plain search, because {reason}.")?;
-    }
-
-    // Random runs count no states.
-    let is_plain = model.form == Form::Plain || model.progress.plain_form_reason.get().is_some();
-    let form = if is_plain { "plain" } else { "compact" };
-    if states > 0 {
-        writeln!(out, "Stateright has reached {states} states of the {form} form.")?;
-    }
-    if let Outcome::Holds = outcome {
-        let bound = model.cluster.gossip_in_flight;
-        writeln!(out, "Covered:     every order of steps, with lost and reordered gossip.")?;
-        writeln!(
-            out,
-            "Not covered: duplicated gossip, and more in flight than its bound of {bound} (--in-flight)."
-        )?;
-        print_other_bounds(&model.cluster, "the faults have stopped")?;
-    }
-
-    let random_steps = model.progress.random_steps.load(Relaxed);
-    if random_steps > 0 && matches!(outcome, Outcome::Unfinished(_)) {
-        writeln!(
-            out,
-            "It has also made random runs of {random_steps} steps in all, without a violation."
-        )?;
-    }
-    Ok(outcome)
-}
-
-fn print_coverage_of_folded_form(cluster: &Cluster, states: usize) -> Result<()> {
-    writeln!(
-        io::stdout(),
-        "Stateright has searched the folded form. Each of its {states} folded states stands for many plain \
-         ones.\n\
-         Covered:     every order of steps, with any amount of gossip in flight, lost, reordered and \
-         duplicated."
-    )?;
-    print_other_bounds(cluster, "gossip has settled")
-}
-
-/// Prints what a pass leaves out in every form. A client retries beyond its bound only after `event`.
-fn print_other_bounds(cluster: &Cluster, event: &str) -> Result<()> {
-    let mut out = io::stdout();
-
-    let retries = cluster.retries;
-    if retries > 0 {
-        writeln!(out, "Not covered: more retries than {retries}, except at rm0 once {event}.")?;
-    } else if cluster.has_crashes() {
-        writeln!(
-            out,
-            "Not covered: lost messages of clients, and retries other than that of a query after a crash."
-        )?;
+    if doubt == Doubt::TooLarge {
+        text += &format!(
+            "If you have changed the protocol, look for a variable that grows without a limit.\n\
+             A higher --steps-max than {} may help.\n{SHRINK}",
+            model.steps_max
+        );
+    } else if model.form == Form::Folded {
+        text += "To look for a counterexample, leave out --folded.";
     } else {
-        writeln!(out, "Not covered: lost messages of clients, and any retry (--retries).")?;
+        text += &format!(
+            "To look further, try --in-flight {}. For a verdict only within the bound, add --plain.",
+            bound + 1
+        );
     }
-    writeln!(
-        out,
-        "Not covered: other fair orders than a fixed one, once the faults have stopped."
-    )?;
-    Ok(())
-}
-
-/// Prints a line for each model, up to the first violation. Returns the model with the worst outcome.
-fn search_all(models: &[ClusterModel]) -> Result<(&ClusterModel, Outcome)> {
-    let mut out = io::stdout();
-    let is_lossy = models.iter().all(|model| model.system.lossy_network == LossyNetwork::Yes);
-    let faults = if is_lossy { "lost and reordered" } else { "reordered" };
-    writeln!(
-        out,
-        "Stateright searches all states of small clusters, in which messages are {faults}.\n\
-         Each has bounds on its requests, its retries and the gossip in flight, which --list shows.\n"
-    )?;
-    writeln!(
-        out,
-        "  {:<15} {:>8} {:>7}  {:<6} hard situation",
-        "model", "replicas", "states", "result"
-    )?;
-
-    let mut worst = (&models[0], Outcome::Holds);
-    for (model, report) in models.iter().zip(watch::start_searches(models)) {
-        let cluster = &model.cluster;
-        let Report { states, outcome, .. } = watch::wait_for(model, &report);
-
-        let result = match outcome {
-            Outcome::Holds => "ok",
-            Outcome::Violated(_) | Outcome::Vacuous(_) => "failed",
-            Outcome::Unfinished(_) => "?",
-        };
-        writeln!(
-            out,
-            "  {:<15} {:>8} {states:>7}  {result:<6} {}",
-            cluster.name, cluster.replicas, cluster.witness.name
-        )?;
-
-        match outcome {
-            Outcome::Holds => {}
-            Outcome::Violated(_) => return Ok((model, outcome)),
-            Outcome::Unfinished(obstacle) if must_exit(obstacle) => return Ok((model, outcome)),
-            // Keep going, because a later model may have a counterexample, which is more informative.
-            Outcome::Vacuous(_) | Outcome::Unfinished(_) => worst = (model, outcome),
-        }
-    }
-    Ok(worst)
-}
-
-/// Returns whether a search that has given up is still running, or has taken its thread with it.
-fn must_exit(obstacle: Obstacle) -> bool {
-    match obstacle {
-        Obstacle::StepLimit
-        | Obstacle::EndlessRun
-        | Obstacle::IncompleteHash
-        | Obstacle::Nondeterminism
-        | Obstacle::Doubt(_) => false,
-        Obstacle::Memory | Obstacle::Hang | Obstacle::Panic => true,
-    }
-}
-
-fn is_own(cluster: &Cluster) -> bool {
-    cluster.name == own_cluster::NAME
-}
-
-/// Describes a cluster in several lines, below a heading.
-pub fn describe(cluster: &Cluster) -> String {
-    if is_own(cluster) {
-        return format!("Your cluster:\n{cluster:#}");
-    }
-    format!("Model `{}`: {}\n{cluster}", cluster.name, cluster.witness.name)
+    text
 }

@@ -1,5 +1,5 @@
 //! Runs searches in the background and watches them: shows their progress, and gives up on one that hangs or
-//! fills the memory. `verify.rs` prints their results.
+//! fills the memory. `plan.rs` prints their results.
 
 use chinwag_models::{
     memory,
@@ -8,7 +8,6 @@ use chinwag_models::{
 };
 use std::{
     io::{self, IsTerminal, Write},
-    slice,
     sync::{
         Arc, Mutex,
         atomic::Ordering::Relaxed,
@@ -31,6 +30,9 @@ const STEP_SECONDS_MAX: usize = 10;
 /// A search takes no steps while it frees its states, which it does at least at this rate.
 const FREED_STATES_PER_SECOND: usize = 50_000;
 
+/// A way to search one model.
+pub type Search = fn(&ClusterModel) -> Report;
+
 /// Returns the number of threads that search.
 fn threads() -> usize {
     thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX)
@@ -38,17 +40,17 @@ fn threads() -> usize {
 
 /// Searches one model, and waits for its report.
 pub fn search(model: &ClusterModel) -> Report {
-    wait_for(model, &start_searches(slice::from_ref(model))[0])
+    wait_for(model, model.cluster.name, &start_searches(&[(model, search::search)])[0])
 }
 
 /// Searches the models in parallel, and returns a receiver for each report. Once the receivers are dropped,
 /// each thread stops after its current search.
-pub fn start_searches(models: &[ClusterModel]) -> Vec<Receiver<Report>> {
+pub fn start_searches(models: &[(&ClusterModel, Search)]) -> Vec<Receiver<Report>> {
     let mut jobs = Vec::new();
     let mut reports = Vec::new();
-    for model in models {
+    for &(model, search) in models {
         let (sender, receiver) = mpsc::channel();
-        jobs.push((model.clone(), sender));
+        jobs.push((model.clone(), search, sender));
         reports.push(receiver);
     }
 
@@ -57,8 +59,8 @@ pub fn start_searches(models: &[ClusterModel]) -> Vec<Receiver<Report>> {
         let jobs = Arc::clone(&jobs);
         thread::spawn(move || {
             let next_job = || jobs.lock().expect("taking a job cannot panic").next();
-            while let Some((model, sender)) = next_job() {
-                if sender.send(search::search(&model)).is_err() {
+            while let Some((model, search, sender)) = next_job() {
+                if sender.send(search(&model)).is_err() {
                     return;
                 }
             }
@@ -67,9 +69,9 @@ pub fn start_searches(models: &[ClusterModel]) -> Vec<Receiver<Report>> {
     reports
 }
 
-/// Waits for the report of a running search. Stateright cannot stop a search, so after [`Obstacle::Memory`]
-/// or [`Obstacle::Hang`] the caller must end the process.
-pub fn wait_for(model: &ClusterModel, report: &Receiver<Report>) -> Report {
+/// Waits for the report of a running search, and shows its progress behind the `label`. Stateright cannot
+/// stop a search, so after [`Obstacle::Memory`] or [`Obstacle::Hang`] the caller must end the process.
+pub fn wait_for(model: &ClusterModel, label: &str, report: &Receiver<Report>) -> Report {
     let states = || model.progress.states.load(Relaxed);
     let is_folded = || model.progress.is_folded.load(Relaxed);
     let mut line = ProgressLine::new(states());
@@ -82,7 +84,7 @@ pub fn wait_for(model: &ClusterModel, report: &Receiver<Report>) -> Report {
             Err(RecvTimeoutError::Disconnected) => break Obstacle::Panic,
             Err(RecvTimeoutError::Timeout) => {
                 let unit = if is_folded() { "folded states" } else { "states" };
-                line.update(model.cluster.name, states(), unit);
+                line.update(label, states(), unit);
             }
         }
 

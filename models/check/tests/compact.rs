@@ -12,7 +12,7 @@ use chinwag_models::{
         Variant,
         causal::{BUGS, Effect},
     },
-    witnesses::APPLIED_UPDATE,
+    witnesses::SERVED_REQUEST,
 };
 use chinwag_proto::{
     Destination, Effects, Message, Sender,
@@ -32,7 +32,7 @@ use std::{
 /// A client can finish while the response to a copy of its update is still in flight.
 const LATE_RESPONSE: Cluster = Cluster {
     name: "late-response",
-    witness: APPLIED_UPDATE,
+    witness: SERVED_REQUEST,
     replicas: 2,
     clients: &["write:1@rm0"],
     gossip_in_flight: 1,
@@ -51,6 +51,16 @@ fn both_forms_reach_the_same_quiet_states() {
 
         assert!(plain == compact && !plain.is_empty(), "{}", cluster.name);
     }
+}
+
+#[test]
+fn pulls_of_timers_count_towards_the_bound() {
+    let cluster = Cluster { clients: &["write:1@rm0 read@rm1"], features: &[], ..LATE_RESPONSE };
+
+    let [plain, compact] =
+        quiet_states(&ClusterModel::new(cluster, Variant::with_bug("gossips only by pulls")));
+
+    assert!(plain == compact && !plain.is_empty());
 }
 
 #[test]
@@ -98,7 +108,9 @@ fn unexpected_response_makes_the_search_delay_responses() {
 
             let outcome = search(&model).outcome;
 
-            assert!(matches!(outcome, Outcome::Holds), "{quirk:?}");
+            // The folded form does not allow for a client that forwards a message.
+            let has_doubt = form == Form::Fastest && matches!(quirk, Quirk::ForwardsResponses);
+            assert_eq!(matches!(outcome, Outcome::Holds), !has_doubt, "{quirk:?}");
             assert!(model.progress.delays_responses.load(Relaxed), "{quirk:?}");
         }
     }

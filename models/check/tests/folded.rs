@@ -6,12 +6,12 @@ use chinwag_models::{
     folded::{Doubt, count_covered_states},
     model::{ClusterModel, Form},
     own_properties::Property,
-    search::{Obstacle, Outcome, search},
+    search::{Obstacle, Outcome, search, search_program},
     seeded_bugs::{
         Variant,
         causal::{BUGS, Effect},
     },
-    witnesses::APPLIED_UPDATE,
+    witnesses::SERVED_REQUEST,
 };
 use chinwag_proto::{
     Destination, Effects, Message, Sender, Timer,
@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 const THREE_REPLICAS: Cluster = Cluster {
     name: "test",
-    witness: APPLIED_UPDATE,
+    witness: SERVED_REQUEST,
     replicas: 3,
     clients: &["write:1@rm0"],
     gossip_in_flight: 1,
@@ -103,6 +103,23 @@ fn bug_that_needs_overtaken_gossip_is_not_passed() {
     assert_eq!(doubt(&model), Some(Doubt::Suspicion));
 }
 
+#[test]
+fn weaker_search_after_a_doubt_is_no_pass() {
+    let fastest = || ClusterModel { form: Form::Fastest, ..edited(Edit::PanicsAtOvertakenGossip) };
+    let mut with_property = fastest();
+    with_property.own_properties.push(Property::always("needs the plain form", |_, _| true));
+    let mut wider = fastest();
+    wider.cluster.gossip_in_flight = 2;
+
+    let outcomes = [search(&fastest()), search(&with_property), search_program(&fastest())]
+        .map(|report| report.outcome);
+
+    for outcome in outcomes {
+        assert!(matches!(outcome, Outcome::Unfinished(Obstacle::Doubt(Doubt::Suspicion))));
+    }
+    assert!(matches!(search_program(&wider).outcome, Outcome::Violated(_)));
+}
+
 /// The violation ends with the delivery of the answer, which belongs to the same step of the folded form.
 #[test]
 fn state_before_an_urgent_delivery_is_judged() {
@@ -113,9 +130,13 @@ fn state_before_an_urgent_delivery_is_judged() {
 
 #[test]
 fn steps_outside_the_arguments_are_not_passed() {
-    for edit in [Edit::StopsItsTimer, Edit::RepliesAtEachTimer] {
-        assert!(matches!(doubt(&edited(edit)), Some(Doubt::Unsupported(_))), "{edit:?}");
-    }
+    assert!(matches!(doubt(&edited(Edit::RepliesAtEachTimer)), Some(Doubt::Unsupported(_))));
+}
+
+#[test]
+fn unusual_timers_are_judged_without_rounds() {
+    assert_eq!(doubt(&edited(Edit::StopsItsTimer)), Some(Doubt::Suspicion));
+    assert_eq!(doubt(&edited(Edit::GossipsToAllAtEachTimer)), None);
 }
 
 fn edited(edit: Edit) -> ClusterModel {
@@ -136,6 +157,7 @@ enum Edit {
     PanicsAtOvertakenGossip,
     KeepsAnsweredQueries,
     StopsItsTimer,
+    GossipsToAllAtEachTimer,
     RepliesAtEachTimer,
 }
 
@@ -165,6 +187,13 @@ impl Steps<Transcript> for Edit {
                 state.causal.waiting.insert(id, WaitingQuery { prev, query });
             }
             (Self::StopsItsTimer, Input::Timer(_)) => fx.start_timers.clear(),
+            (Self::GossipsToAllAtEachTimer, Input::Timer(Timer::Gossip { to: first })) => {
+                for &to in node.partners.iter().filter(|to| **to != first) {
+                    fx.sends.extend(
+                        Handlers.replica(node, state, Input::Timer(Timer::Gossip { to })).sends,
+                    );
+                }
+            }
             (Self::RepliesAtEachTimer, Input::Timer(_)) => {
                 for (id, _) in state.durable.executed() {
                     let ts = state.durable.value_ts().clone();

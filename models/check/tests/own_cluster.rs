@@ -131,6 +131,40 @@ fn each_request_goes_to_the_replica_that_it_names() {
 }
 
 #[test]
+fn repeated_number_is_listed_under_an_unused_one() {
+    let scripts = ["--client=read write:1 write:101 tell:1", "--client=listen write:1 read"];
+
+    let text = check(&scripts, 0);
+    let wrong = check(&[&scripts[..], &["--seeded-bug=ignores missing dependencies"]].concat(), 1);
+
+    assert!(text.contains("fe1#0 writes 1 again. Values and answers list it as 102."), "{text}");
+    assert!(wrong.contains(" before its cause, update "), "{wrong}");
+}
+
+#[test]
+fn cluster_without_writes_skips_convergence() {
+    for form in ["--folded", "--plain"] {
+        let text = check(&["--client=read", form], 0);
+
+        assert!(
+            text.contains("SKIPPED replicas converge") && text.contains("HOLDS   each client"),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn doubt_without_a_counterexample_gets_no_verdict() {
+    // The compact form needs fewer steps than this limit, because the links are one-way.
+    let options =
+        ["--replicas=4", "--client=write:1@rm2", "--with=one-way-links", "--steps-max=100"];
+
+    let text = check(&options, 3);
+
+    assert_is_unknown(&text, "has found no violation. That is no pass.");
+}
+
+#[test]
 fn both_copies_leave_without_a_named_replica() {
     check(&["--client=write:1", "--with=copies", "--seeded-bug", "applies duplicates"], 1);
 }
@@ -141,7 +175,7 @@ fn suggested_command_repeats_the_cluster() {
 
     let text = check(&[&cluster[..], &["--seeded-bug=too early"]].concat(), 1);
 
-    let command = "explore --replicas 3 --client \"write:1 read\" --retries 1 --with pulls --with relays \
+    let command = "explore --replicas 3 --client \"write:1 read\" --retries 1 --with pulls,relays \
                    --seeded-bug \"too early\"\n";
     assert!(text.contains(command), "{text}");
 }
@@ -149,17 +183,17 @@ fn suggested_command_repeats_the_cluster() {
 #[test]
 fn bad_input_gets_its_word_and_a_working_example() {
     let forged = "--with=forged-timestamp";
+    let too_many = format!("--client={}", "write:1 ".repeat(257));
     let mut examples = Vec::new();
     for (args, word) in [
         (&["--client=wirte:1"][..], "`wirte:1`"),
         (&["--client=write:256"], "`write:256`"),
         (&["--client=write:1@rm2"], "`write:1@rm2`"),
         (&["--client= "], "empty script"),
-        (&["--client=read"], "`write`"),
+        (&[&too_many], "257 writes"),
         (&["--client=write:1", "read"], "'read'"),
         (&["--client=write:1", "--replicas=0"], "'0'"),
         (&["--client=write:1", "--model=session"], "--model"),
-        (&["--client=write:1", "--client=independent:1"], "`independent:1`"),
         (&["--client=write:1 tell:1@rm0", "--client=listen"], "`tell:1@rm0`"),
         (&["--client=write:1 tell:1"], "the last client is fe0"),
         (&["--client=write:1 tell:0"], "only a later"),
@@ -207,7 +241,10 @@ fn pass_says_what_it_covers() {
     let plain = check(&["--client=write:1", "--in-flight=2", "--plain"], 0);
 
     assert!(folded.contains("any amount of gossip") && !folded.contains("has reached"), "{folded}");
-    assert!(folded.contains("than 1, except at rm0 once gossip has settled"), "{folded}");
+    assert!(
+        folded.contains("than 1, except at a single replica once gossip has settled"),
+        "{folded}"
+    );
     assert!(plain.contains("any retry"), "{plain}");
     assert!(plain.contains("its bound of 2") && !plain.contains("any amount"), "{plain}");
 }

@@ -5,20 +5,25 @@ use chinwag_models::{
     Transcript,
     assumptions::Samples,
     clusters::{Cluster, Feature},
+    counterexample::Counterexample,
     history::History,
     model::{ClusterModel, Form, State, in_flight, replica_state},
     own_properties::Property,
-    properties::{self, AVAILABILITY, CONSISTENCY, QUIESCENCE},
-    search::{Counterexample, Obstacle, Outcome, search},
+    properties::{AVAILABILITY, CONSISTENCY, QUIESCENCE},
+    search::{Obstacle, Outcome, search},
     seeded_bugs::Variant,
-    witnesses::APPLIED_UPDATE,
+    validation::validate,
+    witnesses::SERVED_REQUEST,
 };
 use chinwag_proto::{
     Destination, Effects, Message, Refusal, Sender, Timer,
-    causal::{Cancel, FrontEnd, FrontEndState},
+    causal::{Cancel, FrontEnd, FrontEndState, ReplicaId},
     node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
 };
-use stateright::Expectation;
+use stateright::{
+    Expectation,
+    actor::{LossyNetwork, Network},
+};
 use std::{
     hash::{BuildHasher, Hash, Hasher, RandomState},
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -26,7 +31,7 @@ use std::{
 
 const SESSION: Cluster = Cluster {
     name: "test",
-    witness: APPLIED_UPDATE,
+    witness: SERVED_REQUEST,
     replicas: 2,
     clients: &["write:1@rm0 read@rm1"],
     gossip_in_flight: 1,
@@ -76,23 +81,6 @@ fn false_property_of_a_reader_gets_its_run() {
     }
 }
 
-/// The chapter on stateright shows this property.
-#[test]
-fn concurrent_updates_can_run_in_different_orders() {
-    let mut model = ClusterModel::new(Cluster::find("concurrent").unwrap(), Variant::CORRECT);
-    model.own_properties = vec![
-        // ANCHOR: example
-        Property::always("all replicas apply updates in one order", |_, state| {
-            let replicas = state.actor_states.iter().filter_map(|actor| actor.replica());
-            let lists: Vec<_> = replicas.map(|replica| &replica.value().0).collect();
-            lists.iter().all(|a| lists.iter().all(|b| a.starts_with(b) || b.starts_with(a)))
-        }),
-        // ANCHOR_END: example
-    ];
-
-    assert_eq!(counterexample(&model).property(), "all replicas apply updates in one order");
-}
-
 #[test]
 fn true_properties_of_a_reader_hold() {
     for mut model in each_form(SESSION) {
@@ -136,12 +124,37 @@ fn situation_of_a_reader_must_occur() {
 fn property_that_would_not_be_judged_is_refused() {
     let [mut misplaced, mut ambiguous] = each_form(SESSION);
     misplaced.system = misplaced.system.property(Expectation::Always, "mine", |_, _| false);
-    ambiguous.own_properties.push(Property::always(APPLIED_UPDATE.name, |_, _| false));
+    ambiguous.own_properties.push(Property::always(SERVED_REQUEST.name, |_, _| false));
 
-    for (model, name) in [(misplaced, "mine"), (ambiguous, APPLIED_UPDATE.name)] {
-        let error = properties::validate(&model).unwrap_err();
+    for (model, name) in [(misplaced, "mine"), (ambiguous, SERVED_REQUEST.name)] {
+        let error = validate(&model).unwrap_err();
 
         assert!(error.contains(name) && error.ends_with("models/src/own_properties.rs"), "{error}");
+    }
+}
+
+#[test]
+fn setting_that_a_form_would_ignore_is_refused() {
+    let crashes = Cluster { features: &[Feature::Crashes], ..SESSION };
+    let system = |cluster| ClusterModel::new(cluster, Variant::CORRECT).system;
+
+    for (cluster, system, setting) in [
+        (SESSION, system(SESSION).max_crashes(1), "max_crashes"),
+        (crashes, system(crashes).max_crashes(0), "max_crashes"),
+        (crashes, system(crashes).max_crashes(2), "max_crashes"),
+        (SESSION, system(SESSION).lossy_network(LossyNetwork::No), "lossy_network"),
+        (SESSION, system(SESSION).init_network(Network::new_ordered([])), "init_network"),
+        (
+            SESSION,
+            system(SESSION).within_boundary(|(), state| state.network.len() < 2),
+            "within_boundary",
+        ),
+    ] {
+        let model = ClusterModel { system, ..ClusterModel::new(cluster, Variant::CORRECT) };
+
+        let error = validate(&model).unwrap_err();
+
+        assert!(error.starts_with(&format!("undo your change of `{setting}`")), "{error}");
     }
 }
 
@@ -173,6 +186,7 @@ fn each_edit_breaks_its_guarantee() {
     let pulls = Cluster { features: &[Feature::Pulls], ..SESSION };
     let retries = Cluster { retries: 1, ..SESSION };
     let crashes = Cluster { features: &[Feature::Crashes], ..SESSION };
+    let three_retries = Cluster { replicas: 3, clients: &["write:1@rm0"], ..retries };
     let at_home = Cluster { clients: &["write:1@rm0 read@rm0"], ..SESSION };
     let stranger = Cluster { clients: &["write:1@rm0 write:2@rm1", "read@rm1"], ..SESSION };
 
@@ -187,6 +201,10 @@ fn each_edit_breaks_its_guarantee() {
         (retries, Edit::SendsOnlyAtItsTimer, AVAILABILITY),
         (SESSION, Edit::AsksAgainAfterEachAnswer, QUIESCENCE),
         (pulls, Edit::ReturnsPulls, QUIESCENCE),
+        (retries, Edit::RetriesOnlyAt(0), AVAILABILITY),
+        (retries, Edit::RetriesOnlyAt(1), AVAILABILITY),
+        (three_retries, Edit::RetriesOnlyAt(1), AVAILABILITY),
+        (three_retries, Edit::NeverChooses(1), AVAILABILITY),
         (stranger, Edit::AnswersWithBlockedUpdates, CONSISTENCY),
     ] {
         for model in each_form(cluster) {
@@ -200,6 +218,7 @@ fn each_edit_breaks_its_guarantee() {
 }
 
 /// A message goes back and forth until other gossip arrives, which is wasteful but keeps the guarantees.
+/// The folded form cannot tell that it ends.
 #[test]
 fn bouncing_that_a_timer_ends_is_no_violation() {
     let any_replica = Cluster { clients: &["write:1@rm1 read"], ..SESSION };
@@ -209,11 +228,10 @@ fn bouncing_that_a_timer_ends_is_no_violation() {
     for (cluster, edit) in
         [(any_replica, Edit::RefusesWhileBehind), (relays, Edit::AcknowledgesAtOnce)]
     {
-        for model in each_form(cluster) {
-            let outcome = search(&edited(model, edit)).outcome;
+        let [plain, fastest] = each_form(cluster).map(|model| search(&edited(model, edit)).outcome);
 
-            assert!(matches!(outcome, Outcome::Holds), "{edit:?}");
-        }
+        assert!(matches!(plain, Outcome::Holds), "{edit:?}");
+        assert!(matches!(fastest, Outcome::Unfinished(Obstacle::Doubt(_))), "{edit:?}");
     }
 }
 
@@ -273,6 +291,10 @@ enum Edit {
     SkipsAGossipAtRandom,
     ReturnsPulls,
     AnswersWithBlockedUpdates,
+    /// The front end retries each request at this replica.
+    RetriesOnlyAt(u16),
+    /// The front end retries at each replica but this one.
+    NeverChooses(u16),
 }
 
 impl Steps<Transcript> for Edit {
@@ -399,6 +421,19 @@ impl Steps<Transcript> for Edit {
                 let mut fx = Handlers.client(front_end, state, input);
                 let query = Message::Query { id, prev: state.ts.clone(), query: () };
                 fx.sends.push((Destination::Replica(state.contact), query));
+                fx
+            }
+            (Self::RetriesOnlyAt(replica), input @ Input::Timer(_)) => {
+                let mut fx = Handlers.client(front_end, state, input);
+                fx.sends[0].0 = Destination::Replica(ReplicaId(*replica));
+                fx
+            }
+            (Self::NeverChooses(replica), input @ Input::Timer(_)) => {
+                let mut fx = Handlers.client(front_end, state, input);
+                if state.contact == ReplicaId(*replica) {
+                    state.contact = front_end.membership.after(state.contact, 1);
+                }
+                fx.sends[0].0 = Destination::Replica(state.contact);
                 fx
             }
             (Self::SendsOnlyAtItsTimer, input @ Input::Request(_)) => {

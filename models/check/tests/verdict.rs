@@ -5,7 +5,7 @@ use chinwag_models::{
     Transcript,
     clusters::{CLUSTERS, Cluster},
     model::ClusterModel,
-    properties::AVAILABILITY,
+    properties::{AVAILABILITY, COLLECTION, GUARANTEES, Guarantee, QUIESCENCE},
     search::{Outcome, search},
     seeded_bugs::{
         self, DriverBug, Variant,
@@ -144,6 +144,8 @@ fn needless_wait_breaks_availability() {
         ("two-timestamps", "merges the replica timestamp on apply"),
         ("detour", "merges the value timestamp into a reply"),
         ("retry", "drops duplicates silently"),
+        ("retry", "sends all updates to one replica"),
+        ("failover", "never fails over"),
     ] {
         let text = check(&["--model", model, "--seeded-bug", bug], 1);
 
@@ -207,13 +209,31 @@ fn model_that_misses_its_situation_fails() {
 }
 
 #[test]
-fn endless_gossip_is_not_called_divergence() {
-    let text = check(&["--seeded-bug", "never acknowledges gossip"], 1);
+fn waste_leaves_a_verdict_on_each_other_guarantee() {
+    for (bug, wasteful) in [
+        ("gossips without news", &[QUIESCENCE][..]),
+        ("gossips only by pulls", &[COLLECTION, QUIESCENCE]),
+        ("never discards records", &[COLLECTION]),
+    ] {
+        // The second model's situation needs an empty log.
+        for cluster in [&["--replicas=3"][..], &["--model=session", "--model=collection"]] {
+            let text = check(&[cluster, &["--seeded-bug", bug]].concat(), 1);
 
-    assert!(
-        text.contains("never stop gossiping") && text.contains("UNKNOWN replicas converge"),
-        "{text}"
-    );
+            for Guarantee { text: guarantee, .. } in GUARANTEES {
+                let word = if wasteful.contains(&guarantee) { "FAILS" } else { "HOLDS" };
+                assert!(text.contains(&format!("  {word}   {guarantee}\n")), "{bug}: {text}");
+            }
+            assert!(text.contains(". The rest holds in "), "{text}");
+        }
+    }
+}
+
+#[test]
+fn lasting_cut_is_named() {
+    let text = check(&["--model=failover", "--seeded-bug=never fails over"], 1);
+
+    assert!(text.contains("From here on, the clients reach only rm1."), "{text}");
+    assert!(text.contains("`write:1`.\n     It is cut off from all replicas but rm1"), "{text}");
 }
 
 #[test]

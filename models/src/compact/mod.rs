@@ -9,8 +9,8 @@
 //! 2. A request for any replica is one packet, which chooses its replica when it arrives.
 //! 3. A message other than gossip is lost only at the end of a run. Until then it is merely late.
 //!
-//! `docs/learn/stateright.md#the-compact-form` gives the reasons. They hold only for the
-//! built-in properties, so a property of a reader needs the plain form.
+//! `docs/learn/stateright.md#the-compact-form` gives the reasons. They do not hold for a property that may
+//! look at the whole state, which therefore needs the plain form.
 
 mod tables;
 
@@ -19,7 +19,8 @@ use crate::{
     fair_run,
     model::{Action, ClusterModel},
 };
-use ahash::AHashMap;
+use ahash::AHashSet;
+use chinwag_proto::causal::ReplicaId;
 use stateright::{Model, Property};
 use std::{
     collections::BTreeSet,
@@ -47,8 +48,12 @@ pub(crate) struct Transition {
 /// Finds the transitions of a state, and judges its liveness.
 pub(crate) struct Reducer {
     pub tables: Tables,
-    /// The verdict of the liveness properties, for each state between two rounds of a continuation.
-    live: AHashMap<u64, bool>,
+    /// The cluster's `run_length_max`.
+    run_length_max: usize,
+    /// The states between two rounds from which a continuation ends well.
+    live: AHashSet<u64>,
+    /// The states between two rounds from which the clients finish, even if they reach only this replica.
+    served: AHashSet<(u64, ReplicaId)>,
 }
 
 impl From<Reducer> for CompactModel {
@@ -138,11 +143,16 @@ impl Model for CompactModel {
 
 impl Reducer {
     pub fn new(model: &ClusterModel) -> Self {
-        Self { tables: Tables::new(model), live: AHashMap::new() }
+        Self {
+            tables: Tables::new(model),
+            run_length_max: model.cluster.run_length_max(),
+            live: AHashSet::new(),
+            served: AHashSet::new(),
+        }
     }
 
     fn all_properties_hold(&mut self, state: &CompactState) -> bool {
-        if !state.is_safe {
+        if !state.is_safe || !self.tables.all_agree(&state.locals) {
             return false;
         }
         if self.tables.history(state).may_bounce && !self.becomes_quiet(state) {
@@ -157,8 +167,8 @@ impl Reducer {
     /// whether the timers end that exchange.
     fn becomes_quiet(&mut self, start: &CompactState) -> bool {
         let mut state = start.clone();
-        for _ in 0..self.tables.model.cluster.run_length_max() {
-            let Some(delivery) = self.tables.first_delivery(&state) else { return true };
+        for _ in 0..self.run_length_max {
+            let Some(delivery) = self.tables.first_delivery(&state, None) else { return true };
             self.tables.perform(&mut state, delivery);
         }
         false
@@ -180,14 +190,14 @@ impl Reducer {
     /// Returns the quiet state in which the late messages are lost. Returns `None` if a message must arrive,
     /// or is gossip, whose loss is an ordinary move.
     pub fn lose_all(&mut self, state: &CompactState) -> Option<CompactState> {
-        if state.gossip_in_flight > 0 {
+        if self.tables.gossip_in_flight(state) > 0 {
             return None;
         }
 
         let mut quiet = state.clone();
         for &packet in &state.packets {
             let loss = self.tables[packet].loss;
-            if !self.tables.allows(state, loss) {
+            if !self.tables.allows(state, 0, loss) {
                 return None;
             }
             self.tables.perform(&mut quiet, loss);
@@ -195,48 +205,112 @@ impl Reducer {
         Some(quiet)
     }
 
-    /// Judges the liveness of a quiet state. Most continuations end in the same few states, so this skips
-    /// ahead until a state repeats, and lets the plain form's properties continue from there.
+    /// Judges the liveness of a quiet state, with all of its continuations.
     pub fn is_live(&mut self, start: &CompactState) -> bool {
+        let cluster = self.tables.model.cluster;
+        let may_retry = self.tables.history(start).clients_retry(&cluster);
+
+        if may_retry && self.tables.has_open_request(start) {
+            let mut replicas = (0..cluster.replicas).map(ReplicaId);
+            if !replicas.all(|only| self.clients_finish(start, only)) {
+                return self.tables.is_live(start);
+            }
+        }
+        self.ends_well(start)
+    }
+
+    /// Returns whether the clients finish if they reach only one replica. If not, the plain form must decide.
+    fn clients_finish(&mut self, start: &CompactState, only: ReplicaId) -> bool {
         let mut state = start.clone();
-        let mut steps_left = self.tables.model.cluster.run_length_max();
+        let mut steps_left = self.run_length_max;
         let mut visited = Vec::new();
 
-        let verdict = loop {
-            self.fire_all_timers(&mut state, &mut steps_left);
+        while !self.served.contains(&(state.fingerprint, only)) {
+            if visited.contains(&state.fingerprint) {
+                return false;
+            }
+            visited.push(state.fingerprint);
+            if !self.tables.has_open_request(&state) && self.tables.all_clients_are_done(&state) {
+                break;
+            }
+
+            self.fire_all_timers(&mut state, Some(only), &mut steps_left);
+            if steps_left == 0 || !state.is_safe {
+                return false;
+            }
+        }
+
+        self.served.extend(visited.into_iter().map(|state| (state, only)));
+        true
+    }
+
+    /// Judges the continuation without a cut. Most of these join an earlier one after a round or two.
+    fn ends_well(&mut self, start: &CompactState) -> bool {
+        let mut state = start.clone();
+        let mut steps_left = self.run_length_max;
+        let mut visited = Vec::new();
+        let mut last_sending_round = 0;
+
+        loop {
+            let has_sent = self.fire_all_timers(&mut state, None, &mut steps_left);
             if steps_left == 0 || !state.is_safe {
                 return self.tables.is_live(start);
             }
-
-            if let Some(&verdict) = self.live.get(&state.fingerprint) {
-                break verdict;
+            if has_sent {
+                last_sending_round = visited.len();
             }
-            if visited.contains(&state.fingerprint) {
-                break self.tables.is_live(&state);
-            }
-            visited.push(state.fingerprint);
-        };
 
-        self.live.extend(visited.into_iter().map(|state| (state, verdict)));
-        verdict
+            if self.live.contains(&state.fingerprint) {
+                break;
+            }
+            if let Some(cycle_start) = visited.iter().position(|known| *known == state) {
+                // The cycle consists of the rounds after the one with this index.
+                let is_endless = last_sending_round > cycle_start;
+                if !visited[cycle_start..]
+                    .iter()
+                    .all(|end| self.tables.is_good_end(end, is_endless))
+                {
+                    return false;
+                }
+                break;
+            }
+            visited.push(state.clone());
+        }
+
+        self.live.extend(visited.iter().map(|state| state.fingerprint));
+        true
     }
 
     /// Plays one round of a [`FairRun`](fair_run::FairRun), unless it is too long or violates a property.
-    fn fire_all_timers(&mut self, state: &mut CompactState, steps_left: &mut usize) {
+    /// Returns whether a timer has sent a message.
+    fn fire_all_timers(
+        &mut self,
+        state: &mut CompactState,
+        only: Option<ReplicaId>,
+        steps_left: &mut usize,
+    ) -> bool {
+        let mut has_sent = false;
+
         for timer in self.tables.moves_of_actors(state) {
             let tables = &mut self.tables;
-            let history = tables.history(state);
-            let mut next =
-                fair_run::fires(&tables.model, history, &tables[timer].action).then_some(timer);
+            let is_set = tables[state.locals[tables[timer].actor]].moves.contains(&timer);
+            let fires =
+                fair_run::fires(&tables.model, tables.history(state), &tables[timer].action);
+            let mut next = (is_set && fires).then_some(timer);
 
             while let Some(id) = next
                 && *steps_left > 0
                 && state.is_safe
             {
-                *steps_left -= usize::from(tables.perform(state, id));
-                next = tables.first_delivery(state);
+                if tables.perform(state, id) {
+                    *steps_left -= 1;
+                    state.is_safe &= tables.all_agree(&state.locals);
+                }
+                next = tables.first_delivery(state, only);
+                has_sent |= next.is_some();
             }
         }
+        has_sent
     }
 }
 

@@ -5,9 +5,11 @@ use crate::{
     Transcript,
     assumptions::fingerprint,
     availability::ReplicaView,
+    fair_run::{self, Ending},
     history::History,
+    invariants::Actor,
     model::{Action, ClusterModel, State, in_flight, is_gossip},
-    properties::{self, PROPERTIES},
+    properties,
 };
 use ahash::AHashMap;
 use chinwag_proto::{
@@ -54,7 +56,6 @@ pub(crate) struct CompactState {
     pub locals: SmallVec<[LocalId; 8]>,
     pub packets: SmallVec<[PacketId; 6]>,
     pub history: HistoryId,
-    pub gossip_in_flight: u32,
     /// The sum of the fingerprints of the packets, the history, and the local states.
     pub fingerprint: u64,
     /// Whether the safety properties have held after each step so far.
@@ -63,6 +64,7 @@ pub(crate) struct CompactState {
 
 /// The *local state* of one actor: all that stateright keeps for it.
 pub(crate) struct Local {
+    actor: usize,
     pub state: Arc<ActorState<Transcript>>,
     timers: Timers<Timer>,
     storage: Option<Stored<Transcript>>,
@@ -80,7 +82,6 @@ pub(crate) struct Packet {
     /// Its delivery to each of them.
     pub deliveries: Vec<MoveId>,
     pub loss: MoveId,
-    is_gossip: bool,
     /// Whether the plain form delivers it at once.
     pub is_urgent: bool,
     fingerprint: u64,
@@ -171,14 +172,14 @@ impl Tables {
     pub fn allowed_moves(&self, state: &CompactState) -> Vec<MoveId> {
         let mut moves = self.moves_of_actors(state);
         for &packet in &state.packets {
-            let Packet { deliveries, loss, is_gossip, .. } = &self[packet];
-            moves.extend_from_slice(deliveries);
-            if *is_gossip {
-                moves.push(*loss);
+            moves.extend_from_slice(&self[packet].deliveries);
+            if self.counts_as_gossip(state, packet) {
+                moves.push(self[packet].loss);
             }
         }
 
-        moves.retain(|&id| self.allows(state, id));
+        let gossip = self.gossip_in_flight(state);
+        moves.retain(|&id| self.allows(state, gossip, id));
         moves
     }
 
@@ -191,10 +192,18 @@ impl Tables {
         moves
     }
 
-    /// Returns whether the cluster's bounds allow a move. A run ends with its first violation.
-    pub fn allows(&self, state: &CompactState, id: MoveId) -> bool {
-        let gossip = state.gossip_in_flight as usize;
+    /// Returns whether the cluster's bounds allow a move while so much gossip is in flight. A run ends with
+    /// its first violation.
+    pub fn allows(&self, state: &CompactState, gossip: usize, id: MoveId) -> bool {
         state.is_safe && self.model.is_within_bounds(self.history(state), gossip, &self[id].action)
+    }
+
+    pub fn gossip_in_flight(&self, state: &CompactState) -> usize {
+        state.packets.iter().filter(|&&packet| self.counts_as_gossip(state, packet)).count()
+    }
+
+    fn counts_as_gossip(&self, state: &CompactState, packet: PacketId) -> bool {
+        self.history(state).counts_as_gossip(&self.model, &self[packet].envelope)
     }
 
     /// Finds the delivery of a response to a client that awaits nothing else.
@@ -208,11 +217,15 @@ impl Tables {
         None
     }
 
-    /// Returns the delivery that the plain form would offer first.
-    pub fn first_delivery(&self, state: &CompactState) -> Option<MoveId> {
+    /// Returns the delivery that a continuation takes first. If the clients reach `only` one replica, it can
+    /// be a loss instead.
+    pub fn first_delivery(&self, state: &CompactState, only: Option<ReplicaId>) -> Option<MoveId> {
         let packets = state.packets.iter().map(|&packet| &self[packet]);
         let first = packets.min_by_key(|packet| (!packet.is_urgent, &packet.envelope))?;
-        Some(first.deliveries[0])
+        let Some(only) = only else { return Some(first.deliveries[0]) };
+
+        let is_open = |id: &MoveId| !fair_run::crosses_cut(&self.model, only, &self[*id].action);
+        Some(first.deliveries.iter().copied().find(is_open).unwrap_or(first.loss))
     }
 
     // ---- steps ----
@@ -302,11 +315,13 @@ impl Tables {
         if let Action::Crash(id) = action {
             next = self.model.next_state(&next, Action::Recover(*id))?;
         }
-        Some(Step {
-            local: self.add_local(&next, actor),
-            history: self.add_history(&next.history),
-            sent: self.add_packets(&next).into(),
-        })
+
+        // Most steps deliver stale gossip and change nothing, so they need no hashing.
+        let is_same = self[input.local].is_in(&next, actor);
+        let local = if is_same { input.local } else { self.add_local(&next, actor) };
+        let is_same = next.history == state.history;
+        let history = if is_same { input.history } else { self.add_history(&next.history) };
+        Some(Step { local, history, sent: self.add_packets(&next).into() })
     }
 
     fn set_local(&self, state: &mut CompactState, actor: usize, local: LocalId) {
@@ -324,14 +339,12 @@ impl Tables {
     fn send(&self, state: &mut CompactState, packet: PacketId) {
         state.packets.push(packet);
         state.replace_part(0, self[packet].fingerprint);
-        state.gossip_in_flight += u32::from(self[packet].is_gossip);
     }
 
     pub fn remove(&self, state: &mut CompactState, packet: PacketId) {
         let position = state.packets.iter().position(|other| *other == packet);
         state.packets.remove(position.expect("the packet is in flight"));
         state.replace_part(self[packet].fingerprint, 0);
-        state.gossip_in_flight -= u32::from(self[packet].is_gossip);
     }
 
     // ---- properties ----
@@ -353,13 +366,25 @@ impl Tables {
         verdict
     }
 
+    /// Judges a reader's invariants on two actors, in both orders.
+    pub fn agree(&self, a: LocalId, b: LocalId) -> bool {
+        let [a, b] = [a, b].map(|id| Actor::new(&self.model, self[id].actor, &self[id].state));
+        self.model.invariants.iter().all(|one| (one.holds)(a, b) && (one.holds)(b, a))
+    }
+
+    /// Judges a reader's invariants on each two of these actors, and on each with itself.
+    pub fn all_agree(&self, locals: &[LocalId]) -> bool {
+        self.model.invariants.is_empty()
+            || (0..locals.len()).all(|a| locals[a..].iter().all(|&b| self.agree(locals[a], b)))
+    }
+
     /// Returns whether a client has an open request, although no fault has hit a client. Only then does
     /// [`Self::is_available`] have anything to judge.
     pub fn has_waiting_client(&self, state: &CompactState) -> bool {
-        if self.history(state).has_client_fault {
-            return false;
-        }
+        !self.history(state).has_client_fault && self.has_open_request(state)
+    }
 
+    pub fn has_open_request(&self, state: &CompactState) -> bool {
         state.locals.iter().any(|&local| match &*self[local].state {
             ActorState::Client(client) => !client.front_end.in_flight.is_empty(),
             ActorState::Replica(_) => false,
@@ -374,9 +399,17 @@ impl Tables {
 
     /// Checks the liveness properties in a quiet state.
     pub fn is_live(&self, state: &CompactState) -> bool {
-        let plain = self.unpack(state);
-        let mut liveness = PROPERTIES.iter().filter(|property| property.is_eventual());
-        liveness.all(|property| property.check(&self.model, &plain).is_ok())
+        properties::is_live(&self.model, &self.unpack(state))
+    }
+
+    /// Checks the liveness properties in the state in which a continuation ends.
+    pub fn is_good_end(&self, state: &CompactState, is_endless: bool) -> bool {
+        let ending = Ending { state: self.unpack(state), is_endless, last_question: None };
+        properties::is_good_end(&self.model, &ending)
+    }
+
+    pub fn all_clients_are_done(&self, state: &CompactState) -> bool {
+        properties::all_clients_are_done(&self.model, &self.unpack(state))
     }
 
     // ---- translation ----
@@ -392,7 +425,6 @@ impl Tables {
             locals,
             packets: SmallVec::new(),
             history: self.add_history(&plain.history),
-            gossip_in_flight: 0,
             is_safe: properties::check_safety(&self.model, plain).is_ok(),
         };
         for packet in self.add_packets(plain) {
@@ -439,6 +471,7 @@ impl Tables {
             ActorState::Client(client) => fingerprint(&(actor, &client.answers, client.next_line)),
         };
         self.locals.push(Local {
+            actor,
             state: Arc::clone(state),
             timers: timers.clone(),
             storage: storage.clone(),
@@ -506,9 +539,8 @@ impl Tables {
         let envelope = routes[0].envelope.clone();
         let loss = add_move(&routes[0], Action::Drop(envelope.clone()));
 
-        let is_gossip = is_gossip(&envelope);
         let is_urgent = self.model.is_urgent(&self[deliveries[0]].action);
-        self.packets.push(Packet { envelope, deliveries, loss, is_gossip, is_urgent, fingerprint });
+        self.packets.push(Packet { envelope, deliveries, loss, is_urgent, fingerprint });
         self.indexes.insert(fingerprint, id.0);
         id
     }
@@ -535,6 +567,13 @@ impl Tables {
 }
 
 impl Local {
+    /// Returns whether a state of the plain form has this very local state, and not just an equal copy.
+    fn is_in(&self, plain: &State, actor: usize) -> bool {
+        Arc::ptr_eq(&self.state, &plain.actor_states[actor])
+            && self.timers == plain.timers_set[actor]
+            && self.storage == plain.actor_storages[actor]
+    }
+
     fn put(&self, plain: &mut State, actor: usize) {
         plain.actor_states[actor] = Arc::clone(&self.state);
         plain.timers_set[actor].clone_from(&self.timers);

@@ -87,6 +87,29 @@ impl Cloud {
         states
     }
 
+    /// Returns the index and the content of each state of any replica.
+    pub fn states(&self) -> impl Iterator<Item = (usize, LocalId)> {
+        self.parts.iter().enumerate().filter_map(|(index, part)| match *part {
+            Part::State { local, .. } => Some((index, local)),
+            Part::Message { .. } => None,
+        })
+    }
+
+    /// Returns whether a condition is true of each state with itself, and of each two linked states.
+    pub fn all_pairs(&self, mut holds: impl FnMut(LocalId, LocalId) -> bool) -> bool {
+        for (a, first) in self.states() {
+            let earlier = ones(&self.links[a]).take_while(|&b| b < a);
+            for b in earlier.chain([a]) {
+                if let Part::State { local: second, .. } = self.parts[b]
+                    && !holds(first, second)
+                {
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
     pub fn is_linked(&self, a: usize, b: usize) -> bool {
         self.links[a][b / 64] & (1 << (b % 64)) != 0
     }

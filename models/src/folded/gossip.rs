@@ -70,7 +70,7 @@ impl Gossip<'_> {
 
             if let Part::State { replica, local } = self.cloud.part(state) {
                 if is_new {
-                    for timer in self.handlers.gossip_timers(replica, local)? {
+                    for timer in self.handlers.timers(local) {
                         self.take(Cause { state, other: state }, local, timer)?;
                     }
                 }

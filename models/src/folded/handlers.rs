@@ -7,6 +7,7 @@ use super::{
 };
 use crate::{
     compact::{HistoryId, Input, LocalId, MoveId, PacketId, Reducer},
+    history::History,
     model::{Action, ClusterModel},
 };
 use chinwag_proto::{Timer, actor::ActorState};
@@ -68,7 +69,12 @@ impl Handlers {
     pub fn gossip_step(&mut self, local: LocalId, made: MoveId) -> Result<ReplicaStep, Doubt> {
         let step = self.step(Input { local, history: self.first_history, made })?;
         if step.history != self.first_history {
-            return Err(self.doubt_about(step.history).unwrap_or(Doubt::Suspicion));
+            // This form has no bound on gossip, so it need not know what counts towards that.
+            let tables = &self.reducer.tables;
+            let history = History { timers_send_more: false, ..tables[step.history].clone() };
+            if history != tables[self.first_history] {
+                return Err(self.doubt_about(step.history).unwrap_or(Doubt::Suspicion));
+            }
         }
 
         // The argument for liveness needs gossip to serve the clients only a finite number of times.
@@ -94,28 +100,29 @@ impl Handlers {
         }
     }
 
-    /// Returns the timer of a replica for each peer, in the order of the peers. The rounds in `liveness.rs`
-    /// need exactly these. We fire them even if the cluster has one-way links, which only adds runs.
-    pub fn gossip_timers(
-        &self,
-        replica: usize,
-        local: LocalId,
-    ) -> Result<SmallVec<[MoveId; 8]>, Doubt> {
+    /// Returns the timers of a replica, in the order of a round. We fire them even if the cluster has one-way
+    /// links, which only adds runs.
+    pub fn timers(&self, local: LocalId) -> SmallVec<[MoveId; 8]> {
         let tables = &self.reducer.tables;
         let mut timers = SmallVec::<[MoveId; 8]>::from_slice(&tables[local].moves);
         timers.retain(|id| matches!(tables[*id].action, Action::Timeout(..)));
+        timers
+    }
 
-        let peer_of = |id: &MoveId| match tables[*id].action {
+    /// Returns the timer of a replica for gossip to a peer. Returns `None` unless the replica has exactly one
+    /// timer for each of its peers.
+    pub fn gossip_timer(&self, replica: usize, local: LocalId, to: usize) -> Option<MoveId> {
+        let timers = self.timers(local);
+        let peer_of = |id: &MoveId| match self.reducer.tables[*id].action {
             Action::Timeout(_, Timer::Gossip { to }) => Some(to.index()),
             _ => None,
         };
+
         let peers = (0..self.replicas).filter(|peer| *peer != replica);
         if !timers.iter().map(peer_of).eq(peers.map(Some)) {
-            return Err(Doubt::Unsupported(
-                "a replica does not have exactly one timer for each peer",
-            ));
+            return None;
         }
-        Ok(timers)
+        timers.into_iter().find(|id| peer_of(id) == Some(to))
     }
 
     /// Returns the move that delivers a message between replicas.
@@ -123,9 +130,18 @@ impl Handlers {
         self.reducer.tables[packet].deliveries[0]
     }
 
-    /// Sorts messages into the order in which a continuation delivers them.
-    pub fn sort_for_delivery(&self, packets: &mut [PacketId]) {
-        packets.sort_by_key(|&packet| &self.reducer.tables[packet].envelope);
+    /// Removes the message that a continuation delivers first, and returns it with its receiver.
+    pub fn take_first_delivery(&self, messages: &mut Results) -> Option<(usize, PacketId)> {
+        let content = |index: usize| match messages[index] {
+            Part::Message { receiver, packet } => (receiver, packet),
+            Part::State { .. } => unreachable!("the list has only messages"),
+        };
+
+        let tables = &self.reducer.tables;
+        let index = (0..messages.len()).min_by_key(|&index| &tables[content(index).1].envelope)?;
+        let first = content(index);
+        messages.remove(index);
+        Some(first)
     }
 
     /// Counts work towards the limit of the search, and shows the watching thread that it goes on.

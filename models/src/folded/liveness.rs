@@ -13,6 +13,9 @@
 //! one, so it survives if we play any number of rounds on the whole cloud. We do that, and judge all
 //! survivors.
 //!
+//! A step in a cloud has two causes, so a round can be played there only if each timer concerns just its
+//! replica and one peer. After an edit that breaks this, all states count as survivors, which is only slower.
+//!
 //! It would not be enough to show that *some* order of gossip converges from each state. A timer that clears
 //! the acknowledgement for another peer passes that test, and yet makes the rounds endless.
 //!
@@ -21,9 +24,8 @@
 
 use super::{
     Doubt, Handlers,
-    cloud::{Cause, Cloud, CloudStep, Part},
+    cloud::{Cause, Cloud, CloudStep, Part, Results},
 };
-use crate::compact::{LocalId, PacketId};
 
 /// Plays rounds on a cloud until it no longer changes, and returns the survivors.
 pub(super) fn settle(handlers: &mut Handlers, cloud: &Cloud) -> Result<Cloud, Doubt> {
@@ -34,7 +36,10 @@ pub(super) fn settle(handlers: &mut Handlers, cloud: &Cloud) -> Result<Cloud, Do
         let before = survivors.fingerprint();
         for sender in 0..handlers.replicas {
             for receiver in (0..handlers.replicas).filter(|receiver| *receiver != sender) {
-                survivors = after_timer(handlers, &survivors, sender, receiver)?;
+                match after_timer(handlers, &survivors, sender, receiver)? {
+                    Some(next) => survivors = next,
+                    None => return Ok(cloud.merge_states(|local| local)),
+                }
             }
         }
 
@@ -44,62 +49,74 @@ pub(super) fn settle(handlers: &mut Handlers, cloud: &Cloud) -> Result<Cloud, Do
     }
 }
 
-/// Fires one timer in each state of a cloud, and delivers its messages.
+/// Fires one timer in each state of a cloud, and delivers its messages. Returns `None` if that involves a
+/// further replica, or if the timers are unusual.
 fn after_timer(
     handlers: &mut Handlers,
     cloud: &Cloud,
     sender: usize,
     receiver: usize,
-) -> Result<Cloud, Doubt> {
+) -> Result<Option<Cloud>, Doubt> {
     let receiver_states = cloud.states_of(receiver);
-    let turn = if receiver < sender { receiver } else { receiver - 1 };
     let mut steps = Vec::new();
 
     for (state, local) in cloud.states_of(sender) {
-        let timer = handlers.gossip_timers(sender, local)?[turn];
+        let Some(timer) = handlers.gossip_timer(sender, local, receiver) else { return Ok(None) };
         let step = handlers.gossip_step(local, timer)?;
         if !step.to_clients.is_empty() {
             continue;
         }
 
-        let mut packets = Vec::new();
-        for part in &step.results[1..] {
-            match *part {
-                Part::Message { receiver: to, packet } if to == receiver => packets.push(packet),
-                _ => return Err(Doubt::Unsupported("a timer for one peer sends to another")),
-            }
-        }
-        handlers.sort_for_delivery(&mut packets);
-
         // The sender and the receiver change in one step, so that they stay linked only with each other.
         for &(other, local) in &receiver_states {
-            if cloud.is_linked(state, other)
-                && let Some(local) = receive(handlers, local, &packets)?
-            {
-                let results = [step.results[0], Part::State { replica: receiver, local }].into();
-                steps.push(CloudStep { cause: Cause { state, other }, results });
+            if !cloud.is_linked(state, other) {
+                continue;
+            }
+
+            let pair = [step.results[0], Part::State { replica: receiver, local }];
+            match exchange(handlers, pair, &step.results[1..])? {
+                Exchange::Ends(pair) => {
+                    steps.push(CloudStep { cause: Cause { state, other }, results: pair.into() });
+                }
+                Exchange::AnswersQuery => {}
+                Exchange::Spreads => return Ok(None),
             }
         }
     }
-    Ok(cloud.after(&steps))
+    Ok(Some(cloud.after(&steps)))
 }
 
-/// Delivers messages to a replica, and returns its new state. Returns `None` if it answers a query.
-fn receive(
+/// What comes of the messages of one timer.
+enum Exchange {
+    /// The two replicas are in these states, and no message is left.
+    Ends([Part; 2]),
+    /// A replica answers a query, so the run leaves the cloud.
+    AnswersQuery,
+    /// A message goes to a third replica.
+    Spreads,
+}
+
+/// Delivers messages between two replicas, and all that they send in response, such as the gossip for a pull.
+fn exchange(
     handlers: &mut Handlers,
-    mut local: LocalId,
-    packets: &[PacketId],
-) -> Result<Option<LocalId>, Doubt> {
-    for &packet in packets {
+    mut pair: [Part; 2],
+    sent: &[Part],
+) -> Result<Exchange, Doubt> {
+    let mut in_flight = Results::from_slice(sent);
+
+    while let Some((receiver, packet)) = handlers.take_first_delivery(&mut in_flight) {
+        let (index, local) = match pair {
+            [Part::State { replica, local }, _] if replica == receiver => (0, local),
+            [_, Part::State { replica, local }] if replica == receiver => (1, local),
+            _ => return Ok(Exchange::Spreads),
+        };
+
         let step = handlers.gossip_step(local, handlers.delivery(packet))?;
         if !step.to_clients.is_empty() {
-            return Ok(None);
+            return Ok(Exchange::AnswersQuery);
         }
-
-        let [Part::State { local: next, .. }] = step.results[..] else {
-            return Err(Doubt::Unsupported("a replica responds to the message of a timer at once"));
-        };
-        local = next;
+        pair[index] = step.results[0];
+        in_flight.extend_from_slice(&step.results[1..]);
     }
-    Ok(Some(local))
+    Ok(Exchange::Ends(pair))
 }

@@ -15,7 +15,7 @@
 //!
 //! Each reachable state is covered by a state of this form, by induction over its run. But a cloud can also
 //! cover states that no run reaches. So **this form can show that all properties hold, and nothing else.** A
-//! violation in it is only a [`Doubt`], and `search.rs` then goes on with the compact form.
+//! violation in it is only a [`Doubt`], and `search.rs` then looks for a run in the compact form.
 
 mod cloud;
 mod gossip;
@@ -23,7 +23,9 @@ mod handlers;
 mod liveness;
 
 use crate::{
-    compact::{self, CompactModel, CompactState, HistoryId, Input, MoveId, PacketId, Reducer},
+    compact::{
+        self, CompactModel, CompactState, HistoryId, Input, LocalId, MoveId, PacketId, Reducer,
+    },
     model::{Action, ClusterModel},
 };
 use ahash::{AHashMap, AHashSet};
@@ -81,6 +83,10 @@ struct Folder {
     outcomes: AHashMap<Trigger, Arc<[Outcome]>>,
     /// The clouds that are safe beside the clients with this fingerprint of their answers.
     safe: AHashSet<(usize, u64)>,
+    /// The clouds that keep the other properties beside the quiet clients with this fingerprint.
+    live: AHashSet<(usize, u64)>,
+    /// The states of clients that keep a reader's invariants beside each state of this cloud.
+    agreeing: AHashSet<(usize, LocalId)>,
     /// The first doubt, which ends the search.
     doubt: Option<Doubt>,
 }
@@ -129,6 +135,8 @@ impl FoldedModel {
             indexes: AHashMap::new(),
             outcomes: AHashMap::new(),
             safe: AHashSet::new(),
+            live: AHashSet::new(),
+            agreeing: AHashSet::new(),
             doubt: None,
         })))
     }
@@ -306,6 +314,10 @@ impl Folder {
         }
 
         let tables = &self.handlers.reducer.tables;
+        if !tables.model.invariants.is_empty() && !cloud.all_pairs(|a, b| tables.agree(a, b)) {
+            return Err(Doubt::Suspicion);
+        }
+
         let mut first_with_view = AHashMap::new();
         let views = cloud
             .merge_states(|local| *first_with_view.entry(tables[local].observed).or_insert(local));
@@ -328,8 +340,12 @@ impl Folder {
         let FoldedState { outside, cloud } = state;
         let CompleteCloud { views, survivors, .. } = &*Arc::clone(&self.clouds[*cloud]);
         self.judge_safety(outside, *cloud)?;
+        self.judge_invariants_of_clients(outside, *cloud)?;
 
         let Some(quiet) = self.handlers.reducer.lose_all(outside) else { return Ok(()) };
+        if !self.live.insert((*cloud, quiet.fingerprint)) {
+            return Ok(());
+        }
         if self.handlers.reducer.tables.has_waiting_client(&quiet) {
             self.holds_in_all(&quiet, views, |reducer, whole| reducer.tables.is_available(whole))?;
         }
@@ -347,6 +363,32 @@ impl Folder {
         }
         let complete = Arc::clone(&self.clouds[cloud]);
         self.holds_in_all(outside, &complete.views, |reducer, whole| reducer.tables.is_safe(whole))
+    }
+
+    /// Judges a reader's invariants on each client, beside each other one and each state of the cloud.
+    fn judge_invariants_of_clients(
+        &mut self,
+        outside: &CompactState,
+        cloud: usize,
+    ) -> Result<(), Doubt> {
+        let tables = &self.handlers.reducer.tables;
+        if tables.model.invariants.is_empty() {
+            return Ok(());
+        }
+
+        let clients = &outside.locals[self.handlers.replicas..];
+        if !tables.all_agree(clients) {
+            return Err(Doubt::Suspicion);
+        }
+
+        for &client in clients {
+            let is_new = self.agreeing.insert((cloud, client));
+            let mut replicas = self.clouds[cloud].cloud.states();
+            if is_new && !replicas.all(|(_, replica)| tables.agree(client, replica)) {
+                return Err(Doubt::Suspicion);
+            }
+        }
+        Ok(())
     }
 
     /// Puts each combination of replica states beside the clients, and judges the result.

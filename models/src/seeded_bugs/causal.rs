@@ -3,13 +3,15 @@
 //!
 //! The guarantees are defined in `models/src/properties.rs`.
 
-use Effect::{FailsIn, KeepsGuarantees};
+use Effect::{FailsIn, FailsInProgram, KeepsGuarantees};
 
 /// How a seeded bug affects the guarantees.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
     /// The bug violates a guarantee in the [model](crate::clusters::CLUSTERS) with this name.
     FailsIn(&'static str),
+    /// The bug passes all models, and violates a guarantee in one of the [programs](crate::programs).
+    FailsInProgram,
     /// All guarantees survive the bug, for this reason. [`super::BUGS`] names the check that finds it.
     KeepsGuarantees(&'static str),
 }
@@ -35,6 +37,8 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("never advances the value timestamp", FailsIn("session")),
     ("blocks every query", FailsIn("session")),
     ("never has news for a peer", FailsIn("session")),
+    ("gossips without news", FailsIn("session")),
+    ("gossips only by pulls", FailsIn("session")),
     ("replies once all replicas have the update", FailsIn("session")),
     ("replies once it has applied the update", FailsIn("reply")),
     ("answers once all replicas have its updates", FailsIn("reply")),
@@ -71,6 +75,8 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("answers duplicates with the value's timestamp", FailsIn("retry")),
     ("drops an update's second record", FailsIn("retry")),
     ("never retries requests", FailsIn("retry")),
+    ("sends all updates to one replica", FailsIn("pipeline-retry")),
+    ("never fails over", FailsIn("failover")),
     ("records duplicates", FailsIn("collection")),
     ("records acknowledged requests again", FailsIn("collection")),
     ("drops an identifier with its record", FailsIn("collection")),
@@ -88,6 +94,9 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("discards records that a quorum has", FailsIn("mesh")),
     ("stamps with the replica timestamp", FailsIn("detour")),
     ("updates its timestamp table from a fragment", FailsIn("one-way")),
+
+    ("applies in the order of identifiers", FailsInProgram),
+    ("deduplicates by content", FailsInProgram),
 
     ("never acknowledges requests", KeepsGuarantees("it only wastes memory")),
     ("never drops identifiers", KeepsGuarantees("it only wastes memory")),

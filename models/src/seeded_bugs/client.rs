@@ -4,7 +4,7 @@
 //! The table `BUGS` in `mod.rs` describes each bug.
 
 use chinwag_proto::{
-    Effects, Event, Message, Timer,
+    Destination, Effects, Event, Message, Timer,
     causal::{FrontEnd, FrontEndState, ReplicaId, Timestamp},
     node::Input,
     service::{Request, Service},
@@ -27,6 +27,8 @@ pub enum ClientBug {
     RetriesWithNextNumber,
     RetriesInLaterPeriod,
     RetriesWithNewDependencies,
+    UpdatesAtFirstReplica,
+    NeverFailsOver,
     IgnoresLimit,
     AllowsOneRequest,
 }
@@ -69,6 +71,11 @@ impl ClientBug {
             | (Self::OverwritesWithOtherClient, Input::Message(_, Message::Tell { .. })) => {
                 state.ts = zero;
             }
+            (Self::NeverFailsOver, Input::Timer(Timer::Retry { .. })) => {
+                // The handler moves on by one, and so arrives at the same replica.
+                let members = front_end.membership;
+                state.contact = members.after(state.contact, members.replicas - 1);
+            }
             (Self::IgnoresLimit, _) => front_end.limits.in_flight = usize::MAX,
             (Self::AllowsOneRequest, _) => front_end.limits.in_flight = 1,
             _ => {}
@@ -93,7 +100,7 @@ impl ClientBug {
 
         // Tamper with the outgoing requests.
         let unused_number = state.next;
-        for (_, message) in &mut fx.sends {
+        for (to, message) in &mut fx.sends {
             let id = match message {
                 Message::Update(update) => {
                     match self {
@@ -101,6 +108,7 @@ impl ClientBug {
                             update.acknowledged.number = update.id.serial.number + 1;
                         }
                         Self::NeverAcknowledges => update.acknowledged.number = 0,
+                        Self::UpdatesAtFirstReplica => *to = Destination::Replica(ReplicaId(0)),
                         Self::RetriesInLaterPeriod => update.period = state.label.period,
                         Self::RetriesWithNewDependencies => update.prev = state.ts.clone(),
                         _ => {}

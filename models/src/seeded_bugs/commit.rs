@@ -7,7 +7,7 @@
 
 use chinwag_proto::{
     Rules,
-    causal::{LogRecord, ProcessedRecord, RecordKey, Timestamp, Update},
+    causal::{LogRecord, ProcessedRecord, RecordKey, RequestId, Timestamp, Update},
     node::{Change, DurableState},
     service::Service,
 };
@@ -24,7 +24,9 @@ pub enum CommitBug {
     PassesFailedRecord,
     AppliesInKeyOrder,
     AppliesNewestFirst,
+    AppliesInIdOrder,
     AppliesDuplicates,
+    DeduplicatesByContent,
     SkipsCoveredUpdates,
     HasNoTable,
     SkipsTimestampOfDuplicate,
@@ -157,6 +159,10 @@ impl CommitBug {
         match self {
             Self::AppliesInKeyOrder => 0,
             Self::AppliesNewestFirst => (u64::MAX - seq).into(),
+            Self::AppliesInIdOrder => {
+                let RequestId { client, serial } = record.update.id;
+                u128::from(client.0) << 64 | u128::from(serial.number)
+            }
             _ => record.update.prev.weight(),
         }
     }
@@ -167,6 +173,11 @@ impl CommitBug {
         replica: &mut DurableState<S>,
         record: Arc<LogRecord<S>>,
     ) -> ProcessedRecord<S> {
+        let has_equal_operation = self == Self::DeduplicatesByContent
+            && replica.log().any(|other| {
+                other.update.op == record.update.op && replica.known(other.update.id).executed
+            });
+
         let causal = &mut replica.causal;
         let before = causal.value_ts.clone();
         let is_new = causal.executed.insert(&record);
@@ -174,7 +185,7 @@ impl CommitBug {
             Self::AppliesDuplicates => true,
             Self::SkipsCoveredUpdates => is_new && !before.covers(&record.ts),
             Self::HasNoTable => !before.covers(&record.ts),
-            _ => is_new,
+            _ => is_new && !has_equal_operation,
         };
 
         if is_first {

@@ -577,12 +577,18 @@ pub const BUGS: &[Bug] = bugs! {
     "answers once all replicas have its updates", {} on Replica(ReplicaBug::AwaitsAllReplicas) => test;
     "answers once no update is blocked", {} on Replica(ReplicaBug::AwaitsBlockedUpdates) => test;
     "raises only its own entry in an answer", {} on Replica(ReplicaBug::AnswersWithOwnEntry) => test;
+    "applies in the order of identifiers", {} on Commit(CommitBug::AppliesInIdOrder) => test;
+    "deduplicates by content", {} on Commit(CommitBug::DeduplicatesByContent) => test;
+    "sends all updates to one replica", {} on Client(ClientBug::UpdatesAtFirstReplica) => test;
+    "never fails over", {} on Client(ClientBug::NeverFailsOver) => test;
     "compares only 8 bits of a count", {} on Replica(ReplicaBug::ComparesBits(8)) => test;
     "compares only 16 bits of a count", {} on Replica(ReplicaBug::ComparesBits(16)) => test;
     "compares only 32 bits of a count", {} on Replica(ReplicaBug::ComparesBits(32)) => test;
 
     // ---- found by tests: gossip ----
     "never has news for a peer", {} on Replica(ReplicaBug::NeverHasNews) => test;
+    "gossips without news", {} on Replica(ReplicaBug::GossipsWithoutNews) => test;
+    "gossips only by pulls", {} on Replica(ReplicaBug::PullsPeriodically) => test;
     "assumes at start that peers have its log", {} on Replica(ReplicaBug::StartsWithOwnLog) => test;
     "updates its timestamp table from a fragment",
         {} on Replica(ReplicaBug::LearnsFromFragment) => test;

@@ -50,6 +50,8 @@ pub enum ReplicaBug {
     SendsOnlyOwn,
     SilentWithoutRecords,
     NeverHasNews,
+    GossipsWithoutNews,
+    PullsPeriodically,
     AssumesArrival,
     // Gossip arrives.
     NeverAcknowledges,
@@ -174,6 +176,15 @@ impl ReplicaBug {
                     step.node.partners.clear();
                 }
                 step.run(input);
+            }
+            Input::Timer(Timer::Gossip { to }) if self == Self::GossipsWithoutNews => {
+                step.state.causal.pending_acks[to.index()] = true;
+                step.run(input);
+            }
+            Input::Timer(timer @ Timer::Gossip { to }) if self == Self::PullsPeriodically => {
+                let pull = Message::Pull { replica_ts: step.replica().replica_ts().clone() };
+                step.fx.sends.push((Destination::Replica(to), pull));
+                step.fx.start_timers.push(timer);
             }
             input => step.run(input),
         }

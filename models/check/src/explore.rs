@@ -1,0 +1,85 @@
+//! The command `check explore`, which serves one model in stateright's explorer, and prints the links to its
+//! counterexamples. `page.rs` writes what the explorer shows.
+
+use crate::{
+    Exit, Result,
+    page::ExploredModel,
+    plan::{self, Plan, Worst},
+    verify, watch,
+};
+use chinwag_models::search::{self, Obstacle, Outcome};
+use stateright::Model;
+use std::{
+    io::{self, Write},
+    net::{Ipv4Addr, TcpListener},
+    thread,
+};
+
+/// Serves stateright's explorer for the model or the program that fails, or else for the first model.
+pub fn explore(plan: &Plan, port: u16) -> Result<Exit> {
+    let mut out = io::stdout();
+
+    // Bind the port now to fail early. Stateright would notice only after the search, and then panic.
+    let reserved = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
+        .map_err(|error| format!("cannot listen on port {port}: {error}; try --port"))?;
+    let address = reserved.local_addr()?;
+
+    // The explorer needs no search, so a single model opens at once, even if its search takes long.
+    let mut model = plan.models[0].clone();
+    if plan.models.len() > 1 {
+        let worst = plan.search(&[])?;
+        if let Outcome::Unfinished(obstacle) = worst.outcome
+            && plan::must_exit(obstacle)
+        {
+            return give_up(obstacle, &worst);
+        }
+        model = worst.model;
+    }
+    writeln!(out, "\n{}\n", plan::describe(&model.cluster))?;
+
+    search::prepare(&model);
+    let explored = ExploredModel::new(model.clone(), plan.seeded_bug);
+    let served = explored.clone();
+    drop(reserved);
+    let explorer = thread::spawn(move || drop(served.checker().serve(address)));
+    writeln!(out, "Stateright's explorer: http://{address}/#/steps/0  (Ctrl-C to stop)")?;
+
+    loop {
+        let worst = Worst { outcome: watch::search(&model).outcome, model };
+        match &worst.outcome {
+            Outcome::Holds | Outcome::Vacuous(_) => {
+                let further = if worst.model.waived.is_empty() { "" } else { " further" };
+                writeln!(out, "The search of this model has found no{further} violation.")?;
+            }
+            Outcome::Violated(run) => {
+                writeln!(out, "Violated: {}", run.headline())?;
+                writeln!(out, "The counterexample:    http://{address}/{}", explored.link(run))?;
+            }
+            Outcome::Unfinished(obstacle) if plan::must_exit(*obstacle) => {
+                return give_up(*obstacle, &worst);
+            }
+            Outcome::Unfinished(obstacle) => {
+                writeln!(out, "{}", verify::explain(*obstacle, &worst.model))?
+            }
+        }
+
+        // The further search shares the progress, because that decides which steps the explorer offers.
+        let Some(waste) = worst.waste() else { break };
+        model = worst.model;
+        model.waived.extend(waste);
+    }
+
+    explorer.join().map_err(|_| "the explorer has stopped, because of the panic above")?;
+    Ok(Exit::Passed)
+}
+
+/// Explains an obstacle after which the process must end.
+fn give_up(obstacle: Obstacle, worst: &Worst) -> Result<Exit> {
+    let mut out = io::stdout();
+
+    writeln!(out, "{}", verify::explain(obstacle, &worst.model))?;
+    if obstacle == Obstacle::Memory {
+        writeln!(out, "To explore one model without a long search, add --steps-max 1.")?;
+    }
+    Ok(Exit::Unknown)
+}

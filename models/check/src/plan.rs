@@ -1,0 +1,346 @@
+//! Searches the clusters that a command has selected, and prints a line for each part of that work.
+//! `watch.rs` runs the searches, and `verify.rs` prints the verdict.
+
+use crate::{
+    Result, own_cluster,
+    watch::{self, Search},
+};
+use chinwag_models::{
+    clusters::Cluster,
+    model::{ClusterModel, Form},
+    programs::{self, Scope},
+    properties,
+    search::{self, Obstacle, Outcome, Report},
+};
+use std::{
+    io::{self, Write},
+    sync::{atomic::Ordering::Relaxed, mpsc::Receiver},
+};
+
+/// The search of the programs ends once this many have got no verdict. An edit that costs one its verdict
+/// usually does so for most, and each of them then takes a long search.
+const UNKNOWN_PROGRAMS_MAX: usize = 10;
+
+/// All that a command searches.
+#[derive(Clone)]
+pub struct Plan {
+    /// Some or all of the models, or one cluster from the command line.
+    pub models: Vec<ClusterModel>,
+    /// The scopes of the programs. There are none if the command names its models or a cluster.
+    pub scopes: Vec<Scope>,
+    /// The programs of these scopes, the shortest first.
+    pub programs: Vec<ClusterModel>,
+    /// The whole name of the seeded bug, if there is one.
+    pub seeded_bug: Option<&'static str>,
+    /// The options that concern every cluster, each after a space, for the end of a suggested command.
+    pub arguments: String,
+}
+
+/// The worst outcome of a plan's searches, and the model that has had it.
+pub struct Worst {
+    pub model: ClusterModel,
+    pub outcome: Outcome,
+}
+
+impl Plan {
+    /// Searches up to the first violation, without the liveness properties that are named in `waived`.
+    pub fn search(&self, waived: &[&'static str]) -> Result<Worst> {
+        let models: Vec<_> = self.models.iter().map(|model| model.without(waived)).collect();
+        if let [model] = &models[..]
+            && !is_model(&model.cluster)
+        {
+            return Ok(Worst { model: model.clone(), outcome: search_own(model)? });
+        }
+
+        // One queue keeps all threads busy while the last models are searched.
+        let programs: Vec<_> = self.programs.iter().map(|model| model.without(waived)).collect();
+        let mut jobs = Vec::from_iter(models.iter().map(|model| (model, search::search as Search)));
+        jobs.extend(programs.iter().map(|model| (model, search::search_program as Search)));
+        let reports = watch::start_searches(&jobs);
+        let (of_models, of_programs) = reports.split_at(models.len());
+
+        let worst = await_models(&models, of_models)?;
+        if programs.is_empty() || ends_the_plan(&worst.outcome) {
+            return Ok(worst);
+        }
+
+        print_scopes(&self.scopes)?;
+        match await_programs(&programs, of_programs)? {
+            Some(program) if ends_the_plan(&program.outcome) => Ok(program),
+            Some(program) if matches!(worst.outcome, Outcome::Holds) => Ok(program),
+            _ => Ok(worst),
+        }
+    }
+
+    /// Returns the arguments that select the cluster of this model again, with the same options.
+    pub fn arguments_for(&self, model: &ClusterModel) -> String {
+        let cluster = &model.cluster;
+        if is_model(cluster) {
+            return format!(" --model {}{}", cluster.name, self.arguments);
+        }
+
+        let mut arguments = own_cluster::to_arguments(cluster);
+        if model.form == Form::Plain {
+            arguments += " --plain";
+        }
+        if cluster.name == programs::NAME && !self.arguments.contains("--in-flight") {
+            arguments += &format!(" --in-flight {}", cluster.gossip_in_flight);
+        }
+        arguments + &self.arguments
+    }
+}
+
+impl Worst {
+    /// Returns the properties that the counterexample violates, if it only wastes disks or the network. A
+    /// further search without them can then judge the other guarantees.
+    pub fn waste(&self) -> Option<Vec<&'static str>> {
+        let Outcome::Violated(run) = &self.outcome else { return None };
+        run.is_waste().then(|| run.findings.iter().map(|finding| finding.property).collect())
+    }
+}
+
+/// Prints a line for each model, up to the first violation.
+fn await_models(models: &[ClusterModel], reports: &[Receiver<Report>]) -> Result<Worst> {
+    let mut out = io::stdout();
+    writeln!(
+        out,
+        "Stateright searches all states of small clusters, in which messages are lost and reordered.\n\
+         Each has bounds on its requests, its retries and the gossip in flight, which --list shows.\n"
+    )?;
+    writeln!(
+        out,
+        "  {:<15} {:>8} {:>7}  {:<6} hard situation",
+        "model", "replicas", "states", "result"
+    )?;
+
+    let mut worst = Worst { model: models[0].clone(), outcome: Outcome::Holds };
+    for (model, report) in models.iter().zip(reports) {
+        let Cluster { name, replicas, witness, .. } = model.cluster;
+        let Report { states, outcome, .. } = watch::wait_for(model, name, report);
+
+        // Some situations need what a waived property promises, such as an empty log. The search has still
+        // judged all states of this protocol.
+        let is_excused = !model.waived.is_empty();
+        let (result, outcome) = match outcome {
+            Outcome::Vacuous(missed) if is_excused && missed == witness.name => {
+                ("absent", Outcome::Holds)
+            }
+            Outcome::Holds => ("ok", outcome),
+            Outcome::Violated(_) | Outcome::Vacuous(_) => ("failed", outcome),
+            Outcome::Unfinished(_) => ("?", outcome),
+        };
+        writeln!(out, "  {name:<15} {replicas:>8} {states:>7}  {result:<6} {}", witness.name)?;
+
+        if !matches!(outcome, Outcome::Holds) {
+            worst = Worst { model: model.clone(), outcome };
+        }
+        if ends_the_plan(&worst.outcome) {
+            break;
+        }
+    }
+    Ok(worst)
+}
+
+fn print_scopes(scopes: &[Scope]) -> Result<()> {
+    let mut out = io::stdout();
+    writeln!(
+        out,
+        "\nIt then searches every program of writes and reads up to a size, divided among the clients in \
+         every way.\n\
+         Each request goes to any replica, and any amount of gossip is lost, reordered and duplicated.\n"
+    )?;
+    writeln!(out, "{}", describe_scopes(scopes))?;
+    Ok(())
+}
+
+/// Describes scopes in a table.
+pub fn describe_scopes(scopes: &[Scope]) -> String {
+    let mut table = String::from("  replicas requests programs  with\n");
+    for scope in scopes {
+        let Scope { replicas, requests, .. } = scope;
+        let row = format!("  {replicas:>8} {requests:>8} {:>8}  {scope}", scope.programs().len());
+        table += &format!("{}\n", row.trim_end());
+    }
+    table
+}
+
+/// Prints a line for each number of requests. Returns the first program that fails, or else the first one
+/// without a verdict.
+fn await_programs(
+    programs: &[ClusterModel],
+    reports: &[Receiver<Report>],
+) -> Result<Option<Worst>> {
+    let mut out = io::stdout();
+    let mut reports = reports.iter();
+    let mut unknown = Vec::new();
+
+    for equally_long in programs.chunk_by(|a, b| a.cluster.requests() == b.cluster.requests()) {
+        let length = requests(equally_long[0].cluster.requests());
+        let title = format!("{} programs of {length}", equally_long.len());
+        let unknown_before = unknown.len();
+
+        for (index, (model, report)) in equally_long.iter().zip(&mut reports).enumerate() {
+            let label = format!("{} of {title}", index + 1);
+            let outcome = watch::wait_for(model, &label, report).outcome;
+            if ends_the_plan(&outcome) {
+                let result = if matches!(outcome, Outcome::Violated(_)) { "failed" } else { "?" };
+                writeln!(out, "  {title}: {result}")?;
+                return Ok(Some(Worst { model: model.clone(), outcome }));
+            }
+
+            if !matches!(outcome, Outcome::Holds) {
+                unknown.push(Worst { model: model.clone(), outcome });
+            }
+            if unknown.len() == UNKNOWN_PROGRAMS_MAX {
+                writeln!(
+                    out,
+                    "  {title}: ?, and the search ends with {} unknown results",
+                    unknown.len()
+                )?;
+                return Ok(unknown.into_iter().next());
+            }
+        }
+        writeln!(out, "  {title}: {}", if unknown.len() == unknown_before { "ok" } else { "?" })?;
+    }
+    Ok(unknown.into_iter().next())
+}
+
+/// Returns whether no further search should follow. After any other failure, a later search may still find a
+/// counterexample, which is more informative.
+fn ends_the_plan(outcome: &Outcome) -> bool {
+    match outcome {
+        Outcome::Holds | Outcome::Vacuous(_) => false,
+        Outcome::Violated(_) => true,
+        Outcome::Unfinished(obstacle) => must_exit(*obstacle),
+    }
+}
+
+/// Returns whether a search that has given up is still running, or has taken its thread with it.
+pub fn must_exit(obstacle: Obstacle) -> bool {
+    match obstacle {
+        Obstacle::StepLimit
+        | Obstacle::EndlessRun
+        | Obstacle::IncompleteHash
+        | Obstacle::Nondeterminism
+        | Obstacle::Doubt(_) => false,
+        Obstacle::Memory | Obstacle::Hang | Obstacle::Panic => true,
+    }
+}
+
+/// Prints a cluster from the command line, and the number of its states.
+fn search_own(model: &ClusterModel) -> Result<Outcome> {
+    let mut out = io::stdout();
+    writeln!(out, "{}", describe(&model.cluster))?;
+    if let Some(omissions) = own_cluster::omissions(&model.cluster) {
+        writeln!(out, "{omissions}")?;
+    }
+    if let Some(name) = properties::on_whole_state(model).first() {
+        writeln!(
+            out,
+            "The property \"{name}\" may look at the whole state, which only the plain form has.\n\
+             That is far slower. Keep the cluster as small as those that --list shows."
+        )?;
+    }
+    writeln!(out)?;
+
+    let Report { states, is_folded, outcome } = watch::search(model);
+    if is_folded {
+        if let Outcome::Holds = outcome {
+            print_coverage_of_folded_form(&model.cluster, states)?;
+        }
+        return Ok(outcome);
+    }
+
+    // The verdict explains a doubt that has remained.
+    if let Some(doubt) = model.progress.doubt.get()
+        && !matches!(outcome, Outcome::Unfinished(Obstacle::Doubt(_)))
+    {
+        writeln!(out, "The folded form gives no verdict, because {doubt}.")?;
+    }
+    if let Some(reason) = model.progress.plain_form_reason.get() {
+        writeln!(out, "This is the plain search, because {reason}.")?;
+    }
+
+    // Random runs count no states.
+    let is_plain = model.form == Form::Plain || model.progress.plain_form_reason.get().is_some();
+    let form = if is_plain { "plain" } else { "compact" };
+    if states > 0 {
+        writeln!(out, "Stateright has reached {states} states of the {form} form.")?;
+    }
+    if let Outcome::Holds = outcome {
+        let bound = model.cluster.gossip_in_flight;
+        writeln!(out, "Covered:     every order of steps, with lost and reordered gossip.")?;
+        writeln!(
+            out,
+            "Not covered: duplicated gossip, and more in flight than its bound of {bound} (--in-flight)."
+        )?;
+        print_other_bounds(&model.cluster, "the faults have stopped")?;
+    }
+
+    let random_steps = model.progress.random_steps.load(Relaxed);
+    if random_steps > 0 && matches!(outcome, Outcome::Unfinished(_)) {
+        writeln!(
+            out,
+            "It has also made random runs of {random_steps} steps in all, without a violation."
+        )?;
+    }
+    Ok(outcome)
+}
+
+fn print_coverage_of_folded_form(cluster: &Cluster, states: usize) -> Result<()> {
+    writeln!(
+        io::stdout(),
+        "Stateright has searched the folded form. Each of its {states} folded states stands for many plain \
+         ones.\n\
+         Covered:     every order of steps, with any amount of gossip in flight, lost, reordered and \
+         duplicated."
+    )?;
+    print_other_bounds(cluster, "gossip has settled")
+}
+
+/// Prints what a pass leaves out in every form. A client retries beyond its bound only after `event`.
+fn print_other_bounds(cluster: &Cluster, event: &str) -> Result<()> {
+    let mut out = io::stdout();
+
+    let retries = cluster.retries;
+    if retries > 0 {
+        writeln!(
+            out,
+            "Not covered: more retries than {retries}, except at a single replica once {event}."
+        )?;
+    } else if cluster.has_crashes() {
+        writeln!(
+            out,
+            "Not covered: lost messages of clients, and retries other than that of a query after a crash."
+        )?;
+    } else {
+        writeln!(
+            out,
+            "Not covered: lost messages of clients, an unreachable replica, and any retry (--retries)."
+        )?;
+    }
+    writeln!(
+        out,
+        "Not covered: other fair orders than a fixed one, once the faults have stopped."
+    )?;
+    Ok(())
+}
+
+/// Returns whether a cluster is one of the models, and neither a program nor from the command line.
+pub fn is_model(cluster: &Cluster) -> bool {
+    ![own_cluster::NAME, programs::NAME].contains(&cluster.name)
+}
+
+/// Describes a cluster in several lines, below a heading.
+pub fn describe(cluster: &Cluster) -> String {
+    match cluster.name {
+        own_cluster::NAME => format!("Your cluster:\n{cluster:#}"),
+        programs::NAME => format!("The program:\n{cluster:#}"),
+        name => format!("Model `{name}`: {}\n{cluster}", cluster.witness.name),
+    }
+}
+
+/// Puts a number of requests into words.
+pub fn requests(count: usize) -> String {
+    if count == 1 { "1 request".into() } else { format!("{count} requests") }
+}

@@ -1,0 +1,190 @@
+//! The search of every program up to a size.
+
+use crate::process::{PROGRAM, check, run};
+use chinwag_models::{
+    clusters::Feature,
+    model::ClusterModel,
+    own_properties::Property,
+    programs::{SIZE, Scope, Variety, scopes},
+    search::{Outcome, search_program},
+    seeded_bugs::{
+        Variant,
+        causal::{BUGS, Effect},
+    },
+};
+use std::{collections::BTreeSet, process::Command};
+
+const PLAIN: Scope =
+    Scope { replicas: 2, requests: 2, lag: 0, retries: 0, features: &[], varieties: &[] };
+
+fn texts(scope: Scope) -> Vec<String> {
+    scope.programs().iter().map(|program| program.clients.join(" | ")).collect()
+}
+
+/// Returns a program as a sorted list of scripts such as `wrw`, which forgets the names of its clients.
+fn nameless(text: &str) -> Vec<String> {
+    let letters = |script: &str| script.split_whitespace().map(|word| &word[..1]).collect();
+    let mut scripts: Vec<String> = text.split('|').map(letters).collect();
+    scripts.sort();
+    scripts
+}
+
+#[test]
+fn each_division_of_each_sequence_occurs_once() {
+    let mut expected = BTreeSet::new();
+    for requests in 1..=5 {
+        for (writes, cuts) in
+            (0..1usize << requests).flat_map(|a| (0..1usize << (requests - 1)).map(move |b| (a, b)))
+        {
+            let word =
+                |at: usize| ["r ", "w ", "r |", "w |"][(writes >> at & 1) + 2 * (cuts >> at & 1)];
+            expected.insert(nameless(&String::from_iter((0..requests).map(word))));
+        }
+    }
+
+    let mut found: Vec<_> =
+        texts(Scope { requests: 5, ..PLAIN }).iter().map(|text| nameless(text)).collect();
+
+    found.sort();
+    assert_eq!(found, Vec::from_iter(expected));
+}
+
+#[test]
+fn message_goes_between_any_two_requests() {
+    let mut found = texts(Scope { requests: 3, varieties: &[Variety::Tell], ..PLAIN });
+
+    found.retain(|text| text.contains("tell") && !text.contains("read"));
+    assert_eq!(
+        found,
+        [
+            "write:1 tell:1 | listen write:2",
+            "write:1 tell:1 write:2 | listen write:3",
+            "write:1 write:2 tell:1 | listen write:3",
+            "write:1 tell:1 | listen write:2 write:3",
+            "write:1 tell:1 | write:2 listen write:3",
+            "write:1 tell:1 | listen write:2 | write:3",
+        ]
+    );
+}
+
+#[test]
+fn equal_and_independent_writes_are_spelt_out() {
+    let varieties = &[Variety::Independent, Variety::EqualWrites];
+
+    let found = texts(Scope { varieties, ..PLAIN });
+
+    assert!(
+        found.contains(&"write:1 independent:1".into()) && found.len() == 3 + 9 + 6,
+        "{found:?}"
+    );
+}
+
+#[test]
+fn forger_waits_for_the_write_of_another_client() {
+    let found = texts(Scope { features: &[Feature::ForgedTimestamp], ..PLAIN });
+
+    assert_eq!(found, ["write:1@rm1 | write:2@rm0", "read@rm1 | write:1@rm0"]);
+}
+
+#[test]
+fn every_two_features_meet_in_a_program() {
+    let mut names = Vec::from(Feature::ALL.map(|(_, name, _)| name));
+    names.retain(|name| !["one-way-links", "repeated-crashes"].contains(name));
+    names.extend(["retries", "tell", "independent", "again"]);
+
+    let mut missing = BTreeSet::new();
+    for (index, a) in names.iter().enumerate() {
+        missing.extend(names[..index].iter().map(|b| (*b, *a)));
+    }
+    for program in scopes(SIZE).iter().flat_map(Scope::programs) {
+        // With two replicas, a ring is no different from a mesh.
+        let text = program.to_string().replace("retries: 0", "");
+        let has = |name| text.contains(name) && (name != "ring" || program.replicas > 2);
+        missing.retain(|&(a, b)| !(has(a) && has(b)));
+    }
+
+    // `check` refuses these pairs.
+    let forged = "forged-timestamp";
+    let contradictions = [("copies", forged), (forged, "retries"), ("large-counts", forged)];
+    assert_eq!(missing, BTreeSet::from(contradictions));
+}
+
+#[test]
+fn size_raises_the_first_scope_before_the_others() {
+    let requests = |size| Vec::from_iter(scopes(size).iter().map(|scope| scope.requests));
+
+    assert_eq!(
+        [&requests(2)[..3], &requests(5)[..3], &requests(6)[..3]],
+        [[2, 2, 2], [5, 3, 4], [6, 4, 5]]
+    );
+}
+
+#[test]
+fn command_line_accepts_the_programs_of_each_scope() {
+    for scope in scopes(SIZE) {
+        let program = *scope.programs().last().unwrap();
+        let mut arguments = vec!["--folded".to_owned(), format!("--replicas={}", program.replicas)];
+        arguments.push(format!("--retries={}", program.retries));
+        arguments.extend(program.clients.iter().map(|script| format!("--client={script}")));
+        arguments
+            .extend(program.features.iter().map(|feature| format!("--with={}", feature.name())));
+
+        run(Command::new(PROGRAM).args(arguments), 0);
+    }
+}
+
+#[test]
+fn failure_prints_its_shortest_program_as_a_command() {
+    let mut bugs = BUGS.iter().filter(|(_, effect)| matches!(effect, Effect::FailsInProgram));
+
+    for (clients, length) in [
+        (r#"--client "write:1 read write:2" --client "write:3""#, "4 requests"),
+        (r#"--client "write:1 write:1""#, "2 requests"),
+    ] {
+        let text = check(&["--seeded-bug", bugs.next().unwrap().0], 1);
+
+        let command =
+            text.lines().find_map(|line| line.strip_prefix("To search only this program: "));
+        let arguments = command.unwrap().strip_prefix("cargo run --bin check -- ").unwrap();
+        assert!(
+            arguments.contains(clients) && text.contains(&format!("explore {arguments}\n")),
+            "{text}"
+        );
+        assert!(text.contains(&format!("of {length}: failed\n")), "{text}");
+        assert!(text.contains(&format!("\nFAILED in a program of {length}.")), "{text}");
+
+        let again =
+            run(Command::new("sh").args(["-c", &format!("\"$0\" {arguments}"), PROGRAM]), 1);
+        let counterexample = |text: &str| {
+            text[text.find("Violated").unwrap()..text.find("\nTo ").unwrap()].to_owned()
+        };
+        assert_eq!(counterexample(&again), counterexample(&text));
+    }
+    assert!(bugs.next().is_none());
+}
+
+/// The limit is too low for some programs, and high enough for their fallback to find nothing.
+#[test]
+fn program_without_a_verdict_is_no_pass() {
+    let text = check(&["--steps-max=20"], 3);
+
+    assert!(text.contains("and the search ends with 10 unknown results"), "{text}");
+    assert!(!text.contains("HOLDS") && !text.contains("PASSED"), "{text}");
+}
+
+#[test]
+fn eventually_of_a_reader_is_judged_in_a_program() {
+    let mut model = ClusterModel::new(PLAIN.programs()[0], Variant::CORRECT);
+    model.own_properties.push(Property::eventually("never", |_, _| false));
+
+    assert!(
+        matches!(search_program(&model).outcome, Outcome::Violated(run) if run.property() == "never")
+    );
+}
+
+#[test]
+fn size_beyond_the_limit_is_refused() {
+    assert!(check(&["--size=9"], 2).contains("1..=8"));
+    assert!(check(&["--size=2", "--model=session"], 2).contains("--model"));
+    assert!(check(&["--size=2", "--replicas=3"], 2).contains("--replicas"));
+}
