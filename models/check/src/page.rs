@@ -2,7 +2,7 @@
 //! the explorer.
 //!
 //! A state of this model is a whole run, so a page can name a violation that an earlier step has had. It has
-//! no properties: stateright's list calls each property safe for which its own search has kept no
+//! none of the properties: stateright's list calls each property safe for which its own search has kept no
 //! counterexample. Each step is judged as in the terminal instead, by [`Counterexample::after`].
 
 use crate::{notation, plan};
@@ -10,7 +10,7 @@ use chinwag_models::{
     counterexample::{Counterexample, Step},
     model::{Action, ClusterModel, State},
 };
-use stateright::{Model, Path, actor::Id};
+use stateright::{Model, Path, Property, actor::Id};
 use std::{
     fmt,
     hash::{Hash, Hasher},
@@ -99,6 +99,12 @@ impl Model for ExploredModel {
 
     fn next_state(&self, run: &Run, choice: Choice) -> Option<Run> {
         run.after(&choice.action)
+    }
+
+    /// Stateright's page fails to load with an empty list. This entry promises nothing, and the first state
+    /// satisfies it, which ends stateright's own search of the infinitely many runs.
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![Property::sometimes("a run begins", |_, _| true)]
     }
 
     fn format_action(&self, choice: &Choice) -> String {
