@@ -36,7 +36,7 @@ impl Counterexample {
 
     /// Returns whether the run only [wastes](Finding::is_waste) disks or the network.
     pub fn is_waste(&self) -> bool {
-        self.findings.iter().all(Finding::is_waste)
+        self.findings[0].is_waste()
     }
 
     /// Returns the shortest of the counterexamples that a search has found, for any property.
@@ -73,8 +73,13 @@ impl Counterexample {
     /// Judges the state after these steps, and returns the counterexample if it violates a property.
     pub fn after(model: &ClusterModel, steps: &[Step]) -> Option<Self> {
         let state = last_state(model, steps);
-        let findings = properties::findings(model, &state);
+        let mut findings = properties::findings(model, &state);
         let is_eventual = findings.first()?.is_eventual;
+
+        // Waste comes last, and gets a counterexample of its own. The others then read the same, whichever
+        // properties a search has waived.
+        let serious = findings.iter().filter(|finding| !finding.is_waste()).count();
+        findings.truncate(serious.max(1));
 
         let mut run = Self {
             findings,

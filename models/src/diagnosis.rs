@@ -60,7 +60,7 @@ pub fn knowledge(end: &State, at: ReplicaId) -> String {
 /// Names the replica that has last asked for an acknowledgement in an endless run, and says what it knows.
 pub fn endless_gossip(ending: &Ending) -> String {
     let Some(question) = &ending.last_question else {
-        return "They send it even if no peer has asked for an acknowledgement".into();
+        return "They go on although nobody asks for an acknowledgement any more".into();
     };
 
     let (from, to) = (ReplicaId(usize::from(question.src) as u16), usize::from(question.dst));

@@ -42,7 +42,7 @@ pub struct Ending {
     pub state: State,
     /// Whether the actors would go on sending messages forever.
     pub is_endless: bool,
-    /// The last message that has asked for an acknowledgement, which explains endless gossip.
+    /// The last message of the cycle that asks for an acknowledgement, which explains endless gossip.
     pub last_question: Option<Packet>,
 }
 
@@ -82,9 +82,13 @@ impl FairRun {
     pub fn new(model: &ClusterModel, start: &State, only: Option<ReplicaId>) -> Self {
         let steps_max = model.cluster.run_length_max();
         let mut player = Player { model, start, only, steps: Vec::new(), steps_max };
-        let is_endless = player.play();
+        let cycle_start = player.play();
+        let cycle = &player.steps[cycle_start..];
 
-        let last_question = player.steps.iter().rev().find_map(|step| match &step.action {
+        // A timer may go on changing a variable, for example a counter of ticks, as long as it sends nothing.
+        let is_endless =
+            cycle.iter().any(|step| !is_quiet(&step.state)) || !is_quiet(player.state());
+        let last_question = cycle.iter().rev().find_map(|step| match &step.action {
             Action::Deliver { src, dst, msg } if matches!(&msg.0, Message::Gossip(one) if one.asks) => {
                 Some(Packet { src: *src, dst: *dst, msg: msg.clone() })
             }
@@ -96,27 +100,23 @@ impl FairRun {
 }
 
 impl Player<'_> {
-    /// Plays rounds until a state repeats, and returns whether messages would be sent forever.
-    fn play(&mut self) -> bool {
+    /// Plays rounds until a state repeats, and returns the number of steps before the cycle.
+    fn play(&mut self) -> usize {
         self.deliver_all();
 
         // The state before each round, with the number of steps up to it.
         let mut rounds = Vec::new();
-        let cycle_start = loop {
+        loop {
             rounds.push((self.state().clone(), self.steps.len()));
             self.fire_all_timers();
 
             if let Some((_, start)) = rounds.iter().find(|(state, _)| state == self.state()) {
-                break *start;
+                return *start;
             }
             if self.must_stop() {
-                break self.steps.len() / 2;
+                return self.steps.len() / 2;
             }
-        };
-
-        // A timer may go on changing a variable, for example a counter of ticks, as long as it sends nothing.
-        self.steps[cycle_start..].iter().any(|step| !is_quiet(&step.state))
-            || !is_quiet(self.state())
+        }
     }
 
     fn fire_all_timers(&mut self) {

@@ -1,7 +1,7 @@
 //! Judges a reader's invariants on any two actors. `own_properties.rs` lists them.
 //!
-//! Their type shows what they look at, so every form of the model can judge them: the links of a cloud in the
-//! folded form are exactly the pairs of states that can exist together.
+//! Their type shows what they look at, so every form of the model can judge them: a cloud of the folded form
+//! links each two states of replicas that can exist together.
 
 use crate::{
     Transcript,
@@ -54,7 +54,8 @@ pub(crate) fn finding(model: &ClusterModel, state: &State) -> Option<Finding> {
     for &Invariant { name, holds } in &model.invariants {
         let mut pairs = (0..count).flat_map(|a| (0..count).map(move |b| (a, b)));
         if let Some((a, b)) = pairs.find(|&(a, b)| !holds(actor(a), actor(b))) {
-            let (a, b) = (model.name(Id::from(a)), model.name(Id::from(b)));
+            let b = if a == b { "itself".into() } else { model.name(Id::from(b)) };
+            let a = model.name(Id::from(a));
             let reason = format!("the condition of \"{name}\" is false for {a} and {b}");
             let violation = Violation { breaks: None, reason };
             return Some(Finding { property: name, is_eventual: false, violation });

@@ -1,6 +1,7 @@
 //! The place for properties of your own. `check` judges each of them in every model, and in a cluster from
 //! the command line. The built-in properties are in `properties.rs`.
 //!
+//! Each write has a number of its own in the models and programs that judge your properties.
 //! `docs/learn/stateright.md#add-a-property-of-your-own` has an example.
 
 #[allow(unused_imports, reason = "your properties may need them")]

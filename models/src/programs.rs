@@ -23,7 +23,7 @@ pub const NAME: &str = "a program";
 pub const SIZE: usize = 4;
 
 /// The largest size. Each further request multiplies the time by 10 or more, and the programs by 3 or more.
-pub const SIZE_MAX: usize = 8;
+pub const SIZE_MAX: usize = 7;
 
 /// The bound with which the compact form looks for a run after a doubt. Two messages can overtake each other.
 const GOSSIP_IN_FLIGHT: usize = 2;
@@ -116,6 +116,13 @@ impl Scope {
     /// Returns whether the scope has no retries, features or varieties.
     pub fn is_plain(&self) -> bool {
         self.retries == 0 && self.features.is_empty() && self.varieties.is_empty()
+    }
+
+    /// Returns the same scope with a number of its own for each write, unless it has that already.
+    pub fn with_distinct_writes(&self) -> Option<Self> {
+        let mut varieties = self.varieties.to_vec();
+        varieties.retain(|variety| *variety != EqualWrites);
+        (varieties != self.varieties).then(|| Self { varieties: varieties.leak(), ..*self })
     }
 
     /// Returns each program of the scope. Of those that differ only in the names of clients, it returns the

@@ -9,7 +9,7 @@
 use crate::{
     compact::{self, CompactModel},
     counterexample::Counterexample,
-    folded::{Doubt, FoldedModel},
+    folded::{AfterRead, Doubt, FoldedModel},
     model::{Action, ClusterModel, Form, State},
     properties, validation,
 };
@@ -260,7 +260,7 @@ fn search_compact(model: &ClusterModel, folding: Folding) -> Result<Report, &'st
     let outcome = if let Some(path) = found.into_values().next() {
         drop(checker);
         let found = Counterexample::confirm(model, &compact.plain_run(&path.into_actions()))
-            .ok_or("the plain form does not confirm its counterexample")?;
+            .ok_or("a counterexample of the compact form was not confirmed")?;
         shorten_briefly(model, found)
     } else if let Some(obstacle) = obstacle(model, &checker) {
         Outcome::Unfinished(obstacle)
@@ -275,7 +275,14 @@ fn search_compact(model: &ClusterModel, folding: Folding) -> Result<Report, &'st
 /// Searches the [folded form](crate::folded) of a model. Succeeds only if all properties hold, apart from
 /// those that may look at the whole state.
 fn search_folded(model: &ClusterModel) -> Result<Report, Doubt> {
-    let folded = FoldedModel::new(model);
+    match search_clouds(model, AfterRead::Keep) {
+        Err(Doubt::Invariant(_)) => search_clouds(model, AfterRead::Narrow),
+        result => result,
+    }
+}
+
+fn search_clouds(model: &ClusterModel, after_read: AfterRead) -> Result<Report, Doubt> {
+    let folded = FoldedModel::new(model, after_read);
     model.progress.is_folded.store(true, Relaxed);
     let checker = wait(model, limited(model, folded.clone(), model.steps_max).spawn_bfs());
     model.progress.states.store(0, Relaxed);

@@ -66,7 +66,7 @@ pub fn explore(plan: &Plan, port: u16) -> Result<Exit> {
         // The further search shares the progress, because that decides which steps the explorer offers.
         let Some(waste) = worst.waste() else { break };
         model = worst.model;
-        model.waived.extend(waste);
+        model.waived.push(waste);
     }
 
     explorer.join().map_err(|_| "the explorer has stopped, because of the panic above")?;

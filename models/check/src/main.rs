@@ -16,16 +16,21 @@ mod verify;
 mod watch;
 
 use chinwag_models::{
+    Repeats,
     clusters::{CLUSTERS, Cluster, Feature},
     model::{ClusterModel, Form},
-    programs, properties,
+    programs::{self, Scope},
+    properties,
     seeded_bugs::{
         self, Variant,
         causal::{self, Effect},
     },
     validation,
 };
-use clap::{Args, Parser, Subcommand, error::ContextKind};
+use clap::{
+    Args, Parser, Subcommand,
+    error::{ContextKind, ErrorKind},
+};
 use plan::Plan;
 use std::{
     env,
@@ -162,7 +167,12 @@ fn parse_arguments() -> Cli {
             process::exit(Exit::Error as i32)
         }
 
-        eprintln!("{error}Put quotes around a script or a name that has several words.");
+        eprint!("{error}");
+        if error.kind() == ErrorKind::UnknownArgument
+            || error.get(ContextKind::InvalidSubcommand).is_some()
+        {
+            eprintln!("Put quotes around a script or a name that has several words.");
+        }
         eprintln!("For example: check {}", own_cluster::EXAMPLE);
         process::exit(Exit::Error as i32)
     })
@@ -228,10 +238,31 @@ impl ModelOptions {
             }
         }
 
-        let programs = programs::all(&scopes).into_iter();
-        let programs = programs.map(|cluster| self.model(cluster, variant, Form::Fastest));
-        let programs = programs.collect::<Result<_>>()?;
-        Ok(Plan { models, scopes, programs, seeded_bug, arguments: self.to_arguments() })
+        // A reader's property can rely on a number of its own for each write, as all models have. So it is
+        // not judged with equal writes, and their scopes are searched once more without them.
+        if !models[0].own_properties.is_empty() || !models[0].invariants.is_empty() {
+            let distinct: Vec<_> = scopes.iter().filter_map(Scope::with_distinct_writes).collect();
+            scopes.extend(distinct);
+        }
+        let mut programs = Vec::new();
+        for cluster in programs::all(&scopes) {
+            let mut program = self.model(cluster, variant, Form::Fastest)?;
+            if program.repeats != Repeats::default() {
+                program.own_properties.clear();
+                program.invariants.clear();
+            }
+            programs.push(program);
+        }
+
+        let has_own_limit = self.steps_max.is_some();
+        Ok(Plan {
+            models,
+            scopes,
+            programs,
+            seeded_bug,
+            has_own_limit,
+            arguments: self.to_arguments(),
+        })
     }
 
     /// Returns the model of one cluster, with the bounds that the options ask for.

@@ -196,8 +196,7 @@ impl Run {
             let mut model = self.model().clone();
 
             while violations.iter().all(|violation| violation.is_waste()) {
-                let findings = violations.iter().flat_map(|violation| &violation.findings);
-                model.waived = findings.map(|finding| finding.property).collect();
+                model.waived = violations.iter().map(|violation| violation.property()).collect();
                 let Some(new) = Counterexample::after(&model, &self.0.steps) else { break };
                 violations.push(Arc::new(new));
             }

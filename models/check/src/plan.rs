@@ -3,7 +3,7 @@
 
 use crate::{
     Result, own_cluster,
-    watch::{self, Search},
+    watch::{self, ProgressLine, Search},
 };
 use chinwag_models::{
     clusters::Cluster,
@@ -21,6 +21,10 @@ use std::{
 /// usually does so for most, and each of them then takes a long search.
 const UNKNOWN_PROGRAMS_MAX: usize = 10;
 
+/// A protocol that never stops gossiping has far more states, so a model may then take this many times as
+/// many steps.
+const WASTE_FACTOR: usize = 10;
+
 /// All that a command searches.
 #[derive(Clone)]
 pub struct Plan {
@@ -32,6 +36,8 @@ pub struct Plan {
     pub programs: Vec<ClusterModel>,
     /// The whole name of the seeded bug, if there is one.
     pub seeded_bug: Option<&'static str>,
+    /// Whether the command sets the limit on the steps of a search.
+    pub has_own_limit: bool,
     /// The options that concern every cluster, each after a space, for the end of a suggested command.
     pub arguments: String,
 }
@@ -45,7 +51,13 @@ pub struct Worst {
 impl Plan {
     /// Searches up to the first violation, without the liveness properties that are named in `waived`.
     pub fn search(&self, waived: &[&'static str]) -> Result<Worst> {
-        let models: Vec<_> = self.models.iter().map(|model| model.without(waived)).collect();
+        let mut models: Vec<_> = self.models.iter().map(|model| model.without(waived)).collect();
+        for model in &mut models {
+            if !waived.is_empty() && !self.has_own_limit && is_model(&model.cluster) {
+                model.steps_max *= WASTE_FACTOR;
+            }
+        }
+
         if let [model] = &models[..]
             && !is_model(&model.cluster)
         {
@@ -91,11 +103,11 @@ impl Plan {
 }
 
 impl Worst {
-    /// Returns the properties that the counterexample violates, if it only wastes disks or the network. A
-    /// further search without them can then judge the other guarantees.
-    pub fn waste(&self) -> Option<Vec<&'static str>> {
+    /// Returns the property that the counterexample violates, if it only wastes disks or the network. A
+    /// further search without that property can then judge the others.
+    pub fn waste(&self) -> Option<&'static str> {
         let Outcome::Violated(run) = &self.outcome else { return None };
-        run.is_waste().then(|| run.findings.iter().map(|finding| finding.property).collect())
+        run.is_waste().then(|| run.property())
     }
 }
 
@@ -170,37 +182,44 @@ fn await_programs(
     programs: &[ClusterModel],
     reports: &[Receiver<Report>],
 ) -> Result<Option<Worst>> {
-    let mut out = io::stdout();
     let mut reports = reports.iter();
     let mut unknown = Vec::new();
 
     for equally_long in programs.chunk_by(|a, b| a.cluster.requests() == b.cluster.requests()) {
         let length = requests(equally_long[0].cluster.requests());
         let title = format!("{} programs of {length}", equally_long.len());
-        let unknown_before = unknown.len();
+        let mut line = ProgressLine::new(0);
+        let mut result = "ok";
+        let mut last = None;
 
         for (index, (model, report)) in equally_long.iter().zip(&mut reports).enumerate() {
             let label = format!("{} of {title}", index + 1);
+            line.show_label(&label);
             let outcome = watch::wait_for(model, &label, report).outcome;
-            if ends_the_plan(&outcome) {
-                let result = if matches!(outcome, Outcome::Violated(_)) { "failed" } else { "?" };
-                writeln!(out, "  {title}: {result}")?;
-                return Ok(Some(Worst { model: model.clone(), outcome }));
-            }
+            result = match outcome {
+                Outcome::Holds => continue,
+                Outcome::Violated(_) => "failed",
+                Outcome::Vacuous(_) | Outcome::Unfinished(_) => "?",
+            };
 
-            if !matches!(outcome, Outcome::Holds) {
-                unknown.push(Worst { model: model.clone(), outcome });
+            let worst = Worst { model: model.clone(), outcome };
+            if ends_the_plan(&worst.outcome) {
+                last = Some(worst);
+                break;
             }
+            unknown.push(worst);
             if unknown.len() == UNKNOWN_PROGRAMS_MAX {
-                writeln!(
-                    out,
-                    "  {title}: ?, and the search ends with {} unknown results",
-                    unknown.len()
-                )?;
-                return Ok(unknown.into_iter().next());
+                result = "?, and the search ends, because too many have no verdict";
+                last = Some(unknown.swap_remove(0));
+                break;
             }
         }
-        writeln!(out, "  {title}: {}", if unknown.len() == unknown_before { "ok" } else { "?" })?;
+
+        drop(line);
+        writeln!(io::stdout(), "  {title}: {result}")?;
+        if last.is_some() {
+            return Ok(last);
+        }
     }
     Ok(unknown.into_iter().next())
 }
@@ -308,15 +327,13 @@ fn print_other_bounds(cluster: &Cluster, event: &str) -> Result<()> {
             out,
             "Not covered: more retries than {retries}, except at a single replica once {event}."
         )?;
-    } else if cluster.has_crashes() {
-        writeln!(
-            out,
-            "Not covered: lost messages of clients, and retries other than that of a query after a crash."
-        )?;
     } else {
+        let exception =
+            if cluster.has_crashes() { ", except after a crash has lost a query" } else { "" };
         writeln!(
             out,
-            "Not covered: lost messages of clients, an unreachable replica, and any retry (--retries)."
+            "Not covered: lost messages of clients, an unreachable replica, and any retry \
+             (--retries){exception}."
         )?;
     }
     writeln!(

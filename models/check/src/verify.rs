@@ -11,7 +11,7 @@ use chinwag_models::{
     folded::Doubt,
     model::{ClusterModel, Form},
     programs::{self, Scope},
-    properties::{self, CONSISTENCY, CONVERGENCE, Finding, GUARANTEES, Guarantee},
+    properties::{self, COLLECTION, CONSISTENCY, CONVERGENCE, Finding, GUARANTEES, Guarantee},
     search::{Obstacle, Outcome},
 };
 use stateright::Model;
@@ -19,6 +19,9 @@ use std::{
     collections::BTreeSet,
     io::{self, Write},
 };
+
+/// The limit of each verdict that something holds.
+const NO_MORE: &str = "This says nothing about larger clusters.";
 
 const SHRINK: &str = "\
 Or search a smaller cluster of your own. Each of these saves a large factor:
@@ -52,7 +55,7 @@ pub fn verify(plan: &Plan) -> Result<Exit> {
         }
 
         let Some(waste) = worst.waste() else { break worst };
-        waived.extend(waste);
+        waived.push(waste);
         writeln!(
             io::stdout(),
             "\nThe other guarantees may still hold, so the search begins again for them.\n"
@@ -124,7 +127,9 @@ impl Verdict<'_> {
             Some(format!("the property \"{name}\" is missing"))
         } else if guarantee.text == CONSISTENCY && !clusters.any(|cluster| cluster.has_read()) {
             Some("no client reads".into())
-        } else if guarantee.text == CONVERGENCE && !clusters.any(|cluster| cluster.has_write()) {
+        } else if [CONVERGENCE, COLLECTION].contains(&guarantee.text)
+            && !clusters.any(|cluster| cluster.has_write())
+        {
             Some("no client writes".into())
         } else {
             None
@@ -133,7 +138,7 @@ impl Verdict<'_> {
 
     fn print_own_properties(&self) -> Result<()> {
         let mut out = io::stdout();
-        let model = &self.last.model;
+        let model = &self.plan.models[0];
 
         let mut names = Vec::from_iter(model.invariants.iter().map(|invariant| invariant.name));
         names.extend(properties::added(model).iter().map(|property| property.name));
@@ -176,10 +181,20 @@ impl Verdict<'_> {
         let lacks_property = GUARANTEES.iter().any(|one| missing_property(model, one).is_some());
 
         let (exit, verdict) = match (&self.failed_in, outcome) {
-            (Some(place), Outcome::Holds) => {
-                (Exit::Failed, format!("FAILED in {place}. The rest holds in {}.", self.searched()))
+            (Some(place), Outcome::Holds) => (
+                Exit::Failed,
+                format!("FAILED in {place}.\nThe rest holds in {}. {NO_MORE}", self.searched()),
+            ),
+            (Some(failed_in), Outcome::Unfinished(_)) => (
+                Exit::Failed,
+                format!(
+                    "FAILED in {failed_in}. For the rest, the search of {} is not complete.",
+                    place(model)
+                ),
+            ),
+            (Some(place), Outcome::Violated(_) | Outcome::Vacuous(_)) => {
+                (Exit::Failed, format!("FAILED in {place}."))
             }
-            (Some(place), _) => (Exit::Failed, format!("FAILED in {place}.")),
             (None, Outcome::Holds) if lacks_property => (
                 Exit::Unknown,
                 format!(
@@ -187,10 +202,9 @@ impl Verdict<'_> {
                     self.searched()
                 ),
             ),
-            (None, Outcome::Holds) => (
-                Exit::Passed,
-                format!("PASSED in {}. This says nothing about larger clusters.", self.searched()),
-            ),
+            (None, Outcome::Holds) => {
+                (Exit::Passed, format!("PASSED in {}. {NO_MORE}", self.searched()))
+            }
             (None, Outcome::Violated(_) | Outcome::Vacuous(_)) => {
                 (Exit::Failed, format!("FAILED in {}.", place(model)))
             }
@@ -223,7 +237,7 @@ impl Verdict<'_> {
         if programs.is_empty() {
             return models;
         }
-        format!("{models}, and in all {} programs of up to {}", programs.len(), sizes(scopes))
+        format!("{models}, and in all {} programs: up to {}", programs.len(), sizes(scopes))
     }
 }
 
@@ -232,23 +246,17 @@ fn sizes(scopes: &[Scope]) -> String {
     let mut plain = Vec::new();
     let mut others = BTreeSet::new();
     for scope @ Scope { replicas, requests, .. } in scopes {
-        if !scope.is_plain() {
-            others.insert(*requests);
-        } else if plain.is_empty() {
-            plain.push(format!("{} at {replicas} replicas", plan::requests(*requests)));
+        if scope.is_plain() {
+            plain.push(format!("{} with {replicas} replicas", plan::requests(*requests)));
         } else {
-            plain.push(format!("{requests} at {replicas} replicas"));
+            others.insert(*requests);
         }
     }
 
     let plain = plain.join(", ");
-    match (others.first(), others.last()) {
-        (Some(min), Some(max)) if min < max => {
-            format!("{plain},\nand {min} to {max} with further features")
-        }
-        (Some(only), _) => format!("{plain},\nand {only} with further features"),
-        (None, _) => plain,
-    }
+    let (Some(min), Some(max)) = (others.first(), others.last()) else { return plain };
+    let range = if min < max { format!("{min} to ") } else { String::new() };
+    format!("{plain},\nand {range}{} with faults and other features", plan::requests(*max))
 }
 
 /// Names the cluster of a model in a sentence.
@@ -332,7 +340,8 @@ fn explain_doubt(doubt: Doubt, model: &ClusterModel) -> String {
         text += "To look for a counterexample, leave out --folded.";
     } else {
         text += &format!(
-            "To look further, try --in-flight {}. For a verdict only within the bound, add --plain.",
+            "To look further, search this cluster with --in-flight {}. For a verdict only within a bound, \
+             search it with --plain.",
             bound + 1
         );
     }

@@ -84,7 +84,7 @@ pub fn wait_for(model: &ClusterModel, label: &str, report: &Receiver<Report>) ->
             Err(RecvTimeoutError::Disconnected) => break Obstacle::Panic,
             Err(RecvTimeoutError::Timeout) => {
                 let unit = if is_folded() { "folded states" } else { "states" };
-                line.update(label, states(), unit);
+                line.show_states(label, states(), unit);
             }
         }
 
@@ -99,9 +99,9 @@ pub fn wait_for(model: &ClusterModel, label: &str, report: &Receiver<Report>) ->
     Report { states: states(), is_folded: is_folded(), outcome: Outcome::Unfinished(obstacle) }
 }
 
-/// A line that shows the states and the rate of a search once a second, if standard error is a terminal.
-/// Dropping it erases the line.
-struct ProgressLine {
+/// A line that shows the progress once a second, if standard error is a terminal. Dropping it erases the
+/// line.
+pub struct ProgressLine {
     began: Instant,
     updated: Instant,
     states: usize,
@@ -109,23 +109,37 @@ struct ProgressLine {
 }
 
 impl ProgressLine {
-    fn new(states: usize) -> Self {
+    pub fn new(states: usize) -> Self {
         let now = Instant::now();
         Self { began: now, updated: now, states, is_shown: false }
     }
 
-    fn update(&mut self, name: &str, states: usize, unit: &str) {
-        let interval = self.updated.elapsed();
-        if interval < Duration::from_secs(1) || !io::stderr().is_terminal() {
+    /// Shows which of many short searches is running.
+    pub fn show_label(&mut self, label: &str) {
+        if self.is_due() {
+            self.show(&format!("  {label}, after {} s", self.began.elapsed().as_secs()));
+        }
+    }
+
+    /// Shows the states and the rate of one long search.
+    fn show_states(&mut self, label: &str, states: usize, unit: &str) {
+        if !self.is_due() {
             return;
         }
 
-        let rate = states.saturating_sub(self.states) as f64 / interval.as_secs_f64();
+        let rate = states.saturating_sub(self.states) as f64 / self.updated.elapsed().as_secs_f64();
         let seconds = self.began.elapsed().as_secs();
-        replace_line(&format!("  {name}: {states} {unit} after {seconds} s, {rate:.0} {unit}/s"));
-
-        self.updated = Instant::now();
+        self.show(&format!("  {label}: {states} {unit} after {seconds} s, {rate:.0} {unit}/s"));
         self.states = states;
+    }
+
+    fn is_due(&self) -> bool {
+        self.updated.elapsed() >= Duration::from_secs(1) && io::stderr().is_terminal()
+    }
+
+    fn show(&mut self, text: &str) {
+        replace_line(text);
+        self.updated = Instant::now();
         self.is_shown = true;
     }
 }

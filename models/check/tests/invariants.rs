@@ -51,7 +51,13 @@ fn assert_fails_in_each_form(model: impl Fn(Form) -> ClusterModel, reason: &str)
     }
 
     let folded = search(&model(Form::Folded)).outcome;
-    assert!(matches!(folded, Outcome::Unfinished(Obstacle::Doubt(Doubt::Suspicion))), "{reason}");
+    assert!(
+        matches!(
+            folded,
+            Outcome::Unfinished(Obstacle::Doubt(Doubt::Suspicion | Doubt::Invariant(_)))
+        ),
+        "{reason}"
+    );
 }
 
 /// The chapter on stateright shows this invariant.
@@ -107,7 +113,7 @@ fn each_kind_of_pair_is_judged() {
     };
 
     for (invariant, pair) in
-        [(alone, "rm1 and rm1."), (late_reply, "rm1 and fe1."), (clients, "fe0 and fe1.")]
+        [(alone, "rm1 and itself."), (late_reply, "rm1 and fe1."), (clients, "fe0 and fe1.")]
     {
         assert_fails_in_each_form(|form| model(TWO_WRITERS, form, &[invariant]), pair);
     }
@@ -166,6 +172,22 @@ fn true_properties_keep_the_folded_form() {
     let report = search(&model);
 
     assert!(report.is_folded && matches!(report.outcome, Outcome::Holds));
+}
+
+#[test]
+fn true_invariant_on_an_answer_gets_its_verdict() {
+    let cluster = Cluster { clients: &["write:1@rm0", "read@rm1"], ..TWO_WRITERS };
+    let invariant = Invariant {
+        name: "rm1 keeps what it has answered",
+        holds: |a, b| match (a, b) {
+            (Client(_, client), Replica(id, replica)) if id.0 == 1 => {
+                client.answers.iter().all(|answer| replica.durable.value().0.starts_with(answer))
+            }
+            _ => true,
+        },
+    };
+
+    assert!(matches!(search(&model(cluster, Form::Folded, &[invariant])).outcome, Outcome::Holds));
 }
 
 /// The folded form also has the pairs that need more gossip in flight. It lacks those that need a retry

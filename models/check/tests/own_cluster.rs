@@ -2,10 +2,7 @@
 
 use crate::process::{PROGRAM, Process, check, run};
 use chinwag_models::clusters::Feature;
-use std::{
-    fs::File,
-    process::{Command, Stdio},
-};
+use std::process::Command;
 
 /// No machine can search this cluster.
 const HUGE: [&str; 2] = ["--replicas=9", "--client=write:1 write:2 write:3 write:4 read"];
@@ -304,12 +301,7 @@ fn search_that_fills_the_memory_gets_no_verdict() {
 #[test]
 #[cfg(target_os = "linux")]
 fn long_search_shows_its_progress_on_a_terminal() {
-    // A new terminal echoes all that is written to it.
-    let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
-    let mut command = Command::new(PROGRAM);
-    command.args(HUGE).stdout(Stdio::null()).stderr(terminal.try_clone().unwrap());
-
-    let search = Process::watch(command.spawn().unwrap(), terminal);
+    let search = Process::on_terminal(&HUGE);
 
     assert!(search.line_with(" states after ").ends_with(" states/s"));
 }

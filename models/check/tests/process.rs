@@ -1,6 +1,7 @@
 //! Runs the program `check`.
 
 use std::{
+    fs::File,
     io::{BufRead, BufReader, Read},
     process::{Child, Command, Stdio},
     sync::mpsc::{self, Receiver},
@@ -41,6 +42,15 @@ impl Process {
         let mut child = Command::new(PROGRAM).args(args).stdout(Stdio::piped()).spawn().unwrap();
         let output = child.stdout.take().unwrap();
         Self::watch(child, output)
+    }
+
+    /// Starts `check` with a terminal as its standard error, whose lines it watches.
+    pub fn on_terminal(args: &[&str]) -> Self {
+        // A new terminal echoes all that is written to it.
+        let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
+        let mut command = Command::new(PROGRAM);
+        command.args(args).stdout(Stdio::null()).stderr(terminal.try_clone().unwrap());
+        Self::watch(command.spawn().unwrap(), terminal)
     }
 
     /// Takes over a child whose lines arrive at `output`.

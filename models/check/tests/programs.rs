@@ -1,6 +1,6 @@
 //! The search of every program up to a size.
 
-use crate::process::{PROGRAM, check, run};
+use crate::process::{PROGRAM, Process, check, run};
 use chinwag_models::{
     clusters::Feature,
     model::ClusterModel,
@@ -77,6 +77,14 @@ fn equal_and_independent_writes_are_spelt_out() {
         found.contains(&"write:1 independent:1".into()) && found.len() == 3 + 9 + 6,
         "{found:?}"
     );
+}
+
+#[test]
+fn scope_with_equal_writes_has_a_twin_without() {
+    let equal = Scope { varieties: &[Variety::EqualWrites], ..PLAIN };
+
+    assert_eq!(texts(equal.with_distinct_writes().unwrap()), texts(PLAIN));
+    assert!(PLAIN.with_distinct_writes().is_none());
 }
 
 #[test]
@@ -163,12 +171,11 @@ fn failure_prints_its_shortest_program_as_a_command() {
     assert!(bugs.next().is_none());
 }
 
-/// The limit is too low for some programs, and high enough for their fallback to find nothing.
 #[test]
 fn program_without_a_verdict_is_no_pass() {
     let text = check(&["--steps-max=20"], 3);
 
-    assert!(text.contains("and the search ends with 10 unknown results"), "{text}");
+    assert!(text.contains("the search ends, because too many have no verdict"), "{text}");
     assert!(!text.contains("HOLDS") && !text.contains("PASSED"), "{text}");
 }
 
@@ -183,8 +190,16 @@ fn eventually_of_a_reader_is_judged_in_a_program() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn programs_show_their_progress_on_a_terminal() {
+    let search = Process::on_terminal(&["--size=6"]);
+
+    assert!(search.line_with(" programs of ").contains(" after "));
+}
+
+#[test]
 fn size_beyond_the_limit_is_refused() {
-    assert!(check(&["--size=9"], 2).contains("1..=8"));
+    assert!(check(&["--size=8"], 2).contains("1..=7"));
     assert!(check(&["--size=2", "--model=session"], 2).contains("--model"));
     assert!(check(&["--size=2", "--replicas=3"], 2).contains("--replicas"));
 }

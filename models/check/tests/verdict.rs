@@ -116,6 +116,7 @@ fn each_way_to_get_stuck_is_explained() {
         ("session", "blocks every query", "rm1 holds back the query fe0#1, although it has all"),
         ("session", "replies once all", "rm0 receives update 1, but does not reply to fe0#0"),
         ("session", "never acknowledges gossip", "is the last to ask rm"),
+        ("session", "gossips without news", "although nobody asks for an acknowledgement"),
         ("session", "reports no replies", "the front end does not pass it on"),
         ("session", "never discards records", "its timestamp table is [[1,0], [1,0]]"),
         ("retry", "never retries", "The network loses the update in step 1"),
@@ -223,7 +224,7 @@ fn waste_leaves_a_verdict_on_each_other_guarantee() {
                 let word = if wasteful.contains(&guarantee) { "FAILS" } else { "HOLDS" };
                 assert!(text.contains(&format!("  {word}   {guarantee}\n")), "{bug}: {text}");
             }
-            assert!(text.contains(". The rest holds in "), "{text}");
+            assert!(text.contains(".\nThe rest holds in "), "{text}");
         }
     }
 }

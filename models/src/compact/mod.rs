@@ -152,7 +152,7 @@ impl Reducer {
     }
 
     fn all_properties_hold(&mut self, state: &CompactState) -> bool {
-        if !state.is_safe || !self.tables.all_agree(&state.locals) {
+        if !state.is_safe || self.tables.judge_pairs(&state.locals).is_err() {
             return false;
         }
         if self.tables.history(state).may_bounce && !self.becomes_quiet(state) {
@@ -304,7 +304,7 @@ impl Reducer {
             {
                 if tables.perform(state, id) {
                     *steps_left -= 1;
-                    state.is_safe &= tables.all_agree(&state.locals);
+                    state.is_safe &= tables.judge_pairs(&state.locals).is_ok();
                 }
                 next = tables.first_delivery(state, only);
                 has_sent |= next.is_some();

@@ -7,7 +7,7 @@ use crate::{
     availability::ReplicaView,
     fair_run::{self, Ending},
     history::History,
-    invariants::Actor,
+    invariants::{Actor, Invariant},
     model::{Action, ClusterModel, State, in_flight, is_gossip},
     properties,
 };
@@ -366,16 +366,27 @@ impl Tables {
         verdict
     }
 
-    /// Judges a reader's invariants on two actors, in both orders.
-    pub fn agree(&self, a: LocalId, b: LocalId) -> bool {
+    /// Judges a reader's invariants on two actors, in both orders. Fails with the name of a broken one.
+    pub fn judge_pair(&self, a: LocalId, b: LocalId) -> Result<(), &'static str> {
         let [a, b] = [a, b].map(|id| Actor::new(&self.model, self[id].actor, &self[id].state));
-        self.model.invariants.iter().all(|one| (one.holds)(a, b) && (one.holds)(b, a))
+        for &Invariant { name, holds } in &self.model.invariants {
+            if !holds(a, b) || !holds(b, a) {
+                return Err(name);
+            }
+        }
+        Ok(())
     }
 
     /// Judges a reader's invariants on each two of these actors, and on each with itself.
-    pub fn all_agree(&self, locals: &[LocalId]) -> bool {
-        self.model.invariants.is_empty()
-            || (0..locals.len()).all(|a| locals[a..].iter().all(|&b| self.agree(locals[a], b)))
+    pub fn judge_pairs(&self, locals: &[LocalId]) -> Result<(), &'static str> {
+        if self.model.invariants.is_empty() {
+            return Ok(());
+        }
+
+        for (index, &a) in locals.iter().enumerate() {
+            locals[index..].iter().try_for_each(|&b| self.judge_pair(a, b))?;
+        }
+        Ok(())
     }
 
     /// Returns whether a client has an open request, although no fault has hit a client. Only then does

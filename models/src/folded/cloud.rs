@@ -95,19 +95,20 @@ impl Cloud {
         })
     }
 
-    /// Returns whether a condition is true of each state with itself, and of each two linked states.
-    pub fn all_pairs(&self, mut holds: impl FnMut(LocalId, LocalId) -> bool) -> bool {
+    /// Visits each state with itself, and each two linked states, up to the first error.
+    pub fn try_each_pair<E>(
+        &self,
+        visit: impl Fn(LocalId, LocalId) -> Result<(), E>,
+    ) -> Result<(), E> {
         for (a, first) in self.states() {
             let earlier = ones(&self.links[a]).take_while(|&b| b < a);
             for b in earlier.chain([a]) {
-                if let Part::State { local: second, .. } = self.parts[b]
-                    && !holds(first, second)
-                {
-                    return false;
+                if let Part::State { local: second, .. } = self.parts[b] {
+                    visit(first, second)?;
                 }
             }
         }
-        true
+        Ok(())
     }
 
     pub fn is_linked(&self, a: usize, b: usize) -> bool {

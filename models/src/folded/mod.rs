@@ -44,6 +44,8 @@ use std::{
 pub enum Doubt {
     /// A property fails in a state that a cloud covers, and that a run may or may not reach.
     Suspicion,
+    /// The reader's invariant with this name fails for two states, which a run may or may not have together.
+    Invariant(&'static str),
     /// The search has met one of its limits.
     TooLarge,
     /// The actors or the properties do something that the arguments do not allow for.
@@ -52,12 +54,23 @@ pub enum Doubt {
 
 impl fmt::Display for Doubt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Suspicion => "it cannot rule out a violation",
-            Self::TooLarge => "the cluster is too large for its limits",
-            Self::Unsupported(reason) => reason,
-        })
+        match self {
+            Self::Suspicion => f.write_str("it cannot rule out a violation"),
+            Self::Invariant(name) => write!(f, "it cannot rule out a violation of \"{name}\""),
+            Self::TooLarge => f.write_str("the cluster is too large for its limits"),
+            Self::Unsupported(reason) => f.write_str(reason),
+        }
     }
+}
+
+/// What becomes of a cloud when a replica answers a read.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum AfterRead {
+    /// It stays as it is. A cloud may cover too much, and this saves many clouds.
+    Keep,
+    /// It keeps only the states that give this answer, and what can follow them. An invariant can need that,
+    /// if it compares the answers of a client with a replica.
+    Narrow,
 }
 
 /// The folded form of a model. Its clones share their clouds, which serve one thread at a time.
@@ -76,6 +89,7 @@ pub(crate) struct FoldedState {
 /// Finds the successors of a state, and judges it.
 struct Folder {
     handlers: Handlers,
+    after_read: AfterRead,
     start: CompactState,
     clouds: Vec<Arc<CompleteCloud>>,
     /// The index of each cloud by its fingerprint, both before and after its gossip was added.
@@ -124,12 +138,13 @@ struct Outcome {
 }
 
 impl FoldedModel {
-    pub fn new(model: &ClusterModel) -> Self {
+    pub fn new(model: &ClusterModel, after_read: AfterRead) -> Self {
         let mut reducer = Reducer::new(model);
         let start = reducer.tables.pack(&model.init_states()[0]);
 
         Self(Arc::new(Mutex::new(Folder {
             handlers: Handlers::new(model, reducer, start.history),
+            after_read,
             start,
             clouds: Vec::new(),
             indexes: AHashMap::new(),
@@ -272,11 +287,9 @@ impl Folder {
 
         let mut outcomes = Vec::new();
         for (effect, steps) in groups {
-            // After a read, we could keep only the states that give this answer. But a cloud may cover too
-            // much, and keeping the old one saves many clouds.
             let changes_nothing =
                 |step: &CloudStep| step.results[..] == [old.cloud.part(step.cause.state)];
-            let cloud = if steps.iter().all(changes_nothing) {
+            let cloud = if self.after_read == AfterRead::Keep && steps.iter().all(changes_nothing) {
                 trigger.cloud
             } else {
                 self.complete(old.cloud.after(&steps))?
@@ -314,8 +327,8 @@ impl Folder {
         }
 
         let tables = &self.handlers.reducer.tables;
-        if !tables.model.invariants.is_empty() && !cloud.all_pairs(|a, b| tables.agree(a, b)) {
-            return Err(Doubt::Suspicion);
+        if !tables.model.invariants.is_empty() {
+            cloud.try_each_pair(|a, b| tables.judge_pair(a, b)).map_err(Doubt::Invariant)?;
         }
 
         let mut first_with_view = AHashMap::new();
@@ -377,15 +390,13 @@ impl Folder {
         }
 
         let clients = &outside.locals[self.handlers.replicas..];
-        if !tables.all_agree(clients) {
-            return Err(Doubt::Suspicion);
-        }
+        tables.judge_pairs(clients).map_err(Doubt::Invariant)?;
 
         for &client in clients {
-            let is_new = self.agreeing.insert((cloud, client));
-            let mut replicas = self.clouds[cloud].cloud.states();
-            if is_new && !replicas.all(|(_, replica)| tables.agree(client, replica)) {
-                return Err(Doubt::Suspicion);
+            if self.agreeing.insert((cloud, client)) {
+                for (_, replica) in self.clouds[cloud].cloud.states() {
+                    tables.judge_pair(client, replica).map_err(Doubt::Invariant)?;
+                }
             }
         }
         Ok(())
@@ -412,7 +423,7 @@ impl Folder {
 /// Returns the number of states of a finite model's compact form, and of those among them that the folded
 /// form covers. Tests compare the two.
 pub fn count_covered_states(model: &ClusterModel) -> [usize; 2] {
-    let folded = FoldedModel::new(model);
+    let folded = FoldedModel::new(model, AfterRead::Keep);
     let mut clouds = AHashMap::<u64, Vec<usize>>::new();
     compact::visit_all(&folded, |state| {
         clouds.entry(state.outside.fingerprint).or_default().push(state.cloud);
