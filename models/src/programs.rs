@@ -71,6 +71,7 @@ const SCOPES: &[Scope] = &[
     Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: &[], features: &[Copies, Home] },
     Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: &[Independent, Tell], features: &[] },
     Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: ALL_VARIETIES, features: &[ForgedTimestamp, Crashes, Pulls, Batches, Fragments, Home] },
+    Scope { replicas: 1, requests: 3, lag: 1, retries: 1, varieties: &[], features: &[Crashes] },
     Scope { replicas: 2, requests: 2, lag: 3, retries: 1, varieties: ALL_VARIETIES, features: &[RepeatedCrashes, Pulls, Relays, Batches, Home, LargeCounts] },
     Scope { replicas: 2, requests: 2, lag: 3, retries: 0, varieties: ALL_VARIETIES, features: &[Copies, Pulls, Batches, Fragments, LargeCounts] },
     Scope { replicas: 3, requests: 2, lag: 3, retries: 0, varieties: ALL_VARIETIES, features: &[Ring, Relays, Pulls, Batches, Home, LargeCounts] },

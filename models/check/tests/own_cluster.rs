@@ -300,6 +300,19 @@ fn search_that_fills_the_memory_gets_no_verdict() {
 
 #[test]
 #[cfg(target_os = "linux")]
+fn explorer_ends_if_its_search_fills_the_memory() {
+    let command = ["-c", "ulimit -d 200000 && exec \"$0\" explore --port=0 \"$@\"", PROGRAM];
+
+    let text = run(Command::new("sh").args(command).args(HUGE), 3);
+
+    assert!(
+        text.contains("the memory is nearly full") && text.contains("add --steps-max 1."),
+        "{text}"
+    );
+}
+
+#[test]
+#[cfg(target_os = "linux")]
 fn long_search_shows_its_progress_on_a_terminal() {
     let search = Process::on_terminal(&HUGE);
 

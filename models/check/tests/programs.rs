@@ -198,6 +198,14 @@ fn programs_show_their_progress_on_a_terminal() {
 }
 
 #[test]
+fn list_has_the_scopes_of_the_verdict() {
+    let verdict = include_str!("expected/passed.txt");
+    let table = verdict.split("\n\n").find(|part| part.starts_with("  replicas requests")).unwrap();
+
+    assert!(check(&["--list"], 0).contains(table));
+}
+
+#[test]
 fn size_beyond_the_limit_is_refused() {
     assert!(check(&["--size=8"], 2).contains("1..=7"));
     assert!(check(&["--size=2", "--model=session"], 2).contains("--model"));
