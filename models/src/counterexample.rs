@@ -76,8 +76,8 @@ impl Counterexample {
         let mut findings = properties::findings(model, &state);
         let is_eventual = findings.first()?.is_eventual;
 
-        // Waste comes last, and gets a counterexample of its own. The others then read the same, whichever
-        // properties a search has waived.
+        // A counterexample has either one kind of waste, or none. It then reads the same, whichever
+        // properties a search has waived. Waste comes last in the list.
         let serious = findings.iter().filter(|finding| !finding.is_waste()).count();
         findings.truncate(serious.max(1));
 

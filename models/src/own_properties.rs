@@ -1,7 +1,9 @@
 //! The place for properties of your own. `check` judges each of them in every model, and in a cluster from
 //! the command line. The built-in properties are in `properties.rs`.
 //!
-//! Each write has a number of its own in the models and programs that judge your properties.
+//! Your properties can rely on a number of its own for each write, because a cluster with equal writes skips
+//! them.
+//!
 //! `docs/learn/stateright.md#add-a-property-of-your-own` has an example.
 
 #[allow(unused_imports, reason = "your properties may need them")]
@@ -15,7 +17,7 @@ use crate::{invariants::Invariant, model::ClusterModel};
 pub type Property = stateright::Property<ClusterModel>;
 
 /// Returns your invariants. Each has a name, and a condition that must hold for any two actors, at any time.
-/// `check` judges them in every program too.
+/// `check` judges them in the programs too.
 // ANCHOR: invariants
 pub fn invariants() -> Vec<Invariant> {
     vec![
@@ -36,4 +38,10 @@ pub fn all() -> Vec<Property> {
     vec![
         // Add your properties here.
     ]
+}
+
+/// Returns the names in both lists.
+pub fn names() -> Vec<&'static str> {
+    let invariants = invariants().into_iter().map(|invariant| invariant.name);
+    invariants.chain(all().into_iter().map(|property| property.name)).collect()
 }

@@ -14,7 +14,7 @@ use Feature::{
     RepeatedCrashes, Ring,
 };
 use Variety::{EqualWrites, Independent, Tell};
-use std::{cmp::Reverse, fmt};
+use std::{cmp::Reverse, collections::BTreeSet, fmt};
 
 /// The name of each cluster that this module makes.
 pub const NAME: &str = "a program";
@@ -66,13 +66,13 @@ pub enum Variety {
 const SCOPES: &[Scope] = &[
     Scope { replicas: 2, requests: 4, lag: 0, retries: 0, varieties: &[], features: &[] },
     Scope { replicas: 3, requests: 3, lag: 2, retries: 0, varieties: &[], features: &[] },
-    Scope { replicas: 2, requests: 3, lag: 1, retries: 1, varieties: &[EqualWrites], features: &[Fragments] },
-    Scope { replicas: 2, requests: 3, lag: 1, retries: 0, varieties: &[], features: &[Crashes, Pulls, Relays, Batches] },
+    Scope { replicas: 2, requests: 3, lag: 2, retries: 1, varieties: &[EqualWrites], features: &[Fragments] },
+    Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: &[], features: &[Crashes, Pulls, Relays, Batches] },
     Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: &[], features: &[Copies, Home] },
     Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: &[Independent, Tell], features: &[] },
     Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: ALL_VARIETIES, features: &[ForgedTimestamp, Crashes, Pulls, Batches, Fragments, Home] },
     Scope { replicas: 1, requests: 3, lag: 1, retries: 1, varieties: &[], features: &[Crashes] },
-    Scope { replicas: 2, requests: 2, lag: 3, retries: 1, varieties: ALL_VARIETIES, features: &[RepeatedCrashes, Pulls, Relays, Batches, Home, LargeCounts] },
+    Scope { replicas: 2, requests: 2, lag: 3, retries: 1, varieties: ALL_VARIETIES, features: &[Crashes, Pulls, Relays, Batches, Home, LargeCounts] },
     Scope { replicas: 2, requests: 2, lag: 3, retries: 0, varieties: ALL_VARIETIES, features: &[Copies, Pulls, Batches, Fragments, LargeCounts] },
     Scope { replicas: 3, requests: 2, lag: 3, retries: 0, varieties: ALL_VARIETIES, features: &[Ring, Relays, Pulls, Batches, Home, LargeCounts] },
     Scope { replicas: 3, requests: 2, lag: 3, retries: 0, varieties: &[], features: &[Ring, Relays, ForgedTimestamp] },
@@ -96,6 +96,11 @@ pub fn scopes(size: usize) -> Vec<Scope> {
 /// clients.
 pub fn all(scopes: &[Scope]) -> Vec<Cluster> {
     let mut programs: Vec<_> = scopes.iter().flat_map(Scope::programs).collect();
+
+    // Equal writes make no difference to a program with a single write.
+    let mut known = BTreeSet::new();
+    programs.retain(|program| known.insert(program.to_string()));
+
     programs.sort_by_cached_key(|program| (program.requests(), program.clients.len()));
     programs
 }

@@ -275,9 +275,13 @@ fn search_compact(model: &ClusterModel, folding: Folding) -> Result<Report, &'st
 /// Searches the [folded form](crate::folded) of a model. Succeeds only if all properties hold, apart from
 /// those that may look at the whole state.
 fn search_folded(model: &ClusterModel) -> Result<Report, Doubt> {
-    match search_clouds(model, AfterRead::Keep) {
-        Err(Doubt::Invariant(_)) => search_clouds(model, AfterRead::Narrow),
-        result => result,
+    let first = search_clouds(model, AfterRead::Keep);
+    let Err(Doubt::Invariant(_)) = first else { return first };
+
+    // If the more exact search is too large, the name of the invariant is the better clue.
+    match search_clouds(model, AfterRead::Narrow) {
+        Err(Doubt::TooLarge) => first,
+        second => second,
     }
 }
 

@@ -67,6 +67,7 @@ pub fn explore(plan: &Plan, port: u16) -> Result<Exit> {
         let Some(waste) = worst.waste() else { break };
         model = worst.model;
         model.waived.push(waste);
+        plan.allow_for_waste(&mut model);
     }
 
     explorer.join().map_err(|_| "the explorer has stopped, because of the panic above")?;

@@ -16,9 +16,9 @@ mod verify;
 mod watch;
 
 use chinwag_models::{
-    Repeats,
     clusters::{CLUSTERS, Cluster, Feature},
     model::{ClusterModel, Form},
+    own_properties,
     programs::{self, Scope},
     properties,
     seeded_bugs::{
@@ -238,20 +238,14 @@ impl ModelOptions {
             }
         }
 
-        // A reader's property can rely on a number of its own for each write, as all models have. So it is
-        // not judged with equal writes, and their scopes are searched once more without them.
-        if !models[0].own_properties.is_empty() || !models[0].invariants.is_empty() {
+        // Clusters with equal writes skip a reader's properties, so their scopes are searched once more.
+        if !own_properties::names().is_empty() {
             let distinct: Vec<_> = scopes.iter().filter_map(Scope::with_distinct_writes).collect();
             scopes.extend(distinct);
         }
         let mut programs = Vec::new();
         for cluster in programs::all(&scopes) {
-            let mut program = self.model(cluster, variant, Form::Fastest)?;
-            if program.repeats != Repeats::default() {
-                program.own_properties.clear();
-                program.invariants.clear();
-            }
-            programs.push(program);
+            programs.push(self.model(cluster, variant, Form::Fastest)?);
         }
 
         let has_own_limit = self.steps_max.is_some();

@@ -21,9 +21,9 @@ use std::{
 /// usually does so for most, and each of them then takes a long search.
 const UNKNOWN_PROGRAMS_MAX: usize = 10;
 
-/// A protocol that never stops gossiping has far more states, so a model may then take this many times as
-/// many steps.
-const WASTE_FACTOR: usize = 10;
+/// A protocol that never stops gossiping has far more states, so its models may take at least this many
+/// steps.
+const WASTEFUL_STEPS_MAX: usize = 6_000_000;
 
 /// All that a command searches.
 #[derive(Clone)]
@@ -52,12 +52,7 @@ impl Plan {
     /// Searches up to the first violation, without the liveness properties that are named in `waived`.
     pub fn search(&self, waived: &[&'static str]) -> Result<Worst> {
         let mut models: Vec<_> = self.models.iter().map(|model| model.without(waived)).collect();
-        for model in &mut models {
-            if !waived.is_empty() && !self.has_own_limit && is_model(&model.cluster) {
-                model.steps_max *= WASTE_FACTOR;
-            }
-        }
-
+        models.iter_mut().for_each(|model| self.allow_for_waste(model));
         if let [model] = &models[..]
             && !is_model(&model.cluster)
         {
@@ -81,6 +76,13 @@ impl Plan {
             Some(program) if ends_the_plan(&program.outcome) => Ok(program),
             Some(program) if matches!(worst.outcome, Outcome::Holds) => Ok(program),
             _ => Ok(worst),
+        }
+    }
+
+    /// Raises a low default limit on the steps of a model in which a property is waived.
+    pub fn allow_for_waste(&self, model: &mut ClusterModel) {
+        if !model.waived.is_empty() && !self.has_own_limit {
+            model.steps_max = model.steps_max.max(WASTEFUL_STEPS_MAX);
         }
     }
 
@@ -159,7 +161,8 @@ fn print_scopes(scopes: &[Scope]) -> Result<()> {
         out,
         "\nIt then searches every program of writes and reads up to a size, divided among the clients in \
          every way.\n\
-         Each request goes to any replica, and any amount of gossip is lost, reordered and duplicated.\n"
+         Each request goes to any replica, and any amount of gossip is lost, reordered and duplicated.\n\
+         A program that is in two of these scopes is searched once.\n"
     )?;
     writeln!(out, "{}", describe_scopes(scopes))?;
     Ok(())

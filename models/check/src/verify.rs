@@ -10,6 +10,7 @@ use chinwag_models::{
     counterexample::Counterexample,
     folded::Doubt,
     model::{ClusterModel, Form},
+    own_properties,
     programs::{self, Scope},
     properties::{self, COLLECTION, CONSISTENCY, CONVERGENCE, Finding, GUARANTEES, Guarantee},
     search::{Obstacle, Outcome},
@@ -142,8 +143,16 @@ impl Verdict<'_> {
 
         let mut names = Vec::from_iter(model.invariants.iter().map(|invariant| invariant.name));
         names.extend(properties::added(model).iter().map(|property| property.name));
-        if !names.is_empty() {
-            writeln!(out, "Your own properties:")?;
+        let mut skipped = own_properties::names();
+        skipped.retain(|name| !names.contains(name));
+        if !names.is_empty() || !skipped.is_empty() {
+            writeln!(
+                out,
+                "Your own properties, which are judged only where no two writes are equal:"
+            )?;
+        }
+        for name in skipped {
+            writeln!(out, "  SKIPPED {name} (not judged, because a number is written twice)")?;
         }
         for name in names {
             let is_missed = matches!(self.last.outcome, Outcome::Vacuous(missed) if missed == name);
@@ -156,7 +165,7 @@ impl Verdict<'_> {
                 writeln!(
                     out,
                     "\"{name}\" is judged only in the models, because it may look at the whole state.\n\
-                     An `Invariant` or an `eventually` is judged in every program too."
+                     An `Invariant` or an `eventually` is judged in the programs too."
                 )?;
             }
         }

@@ -5,7 +5,7 @@ use chinwag_models::{
     clusters::Feature,
     model::ClusterModel,
     own_properties::Property,
-    programs::{SIZE, Scope, Variety, scopes},
+    programs::{SIZE, Scope, Variety, all, scopes},
     search::{Outcome, search_program},
     seeded_bugs::{
         Variant,
@@ -85,6 +85,7 @@ fn scope_with_equal_writes_has_a_twin_without() {
 
     assert_eq!(texts(equal.with_distinct_writes().unwrap()), texts(PLAIN));
     assert!(PLAIN.with_distinct_writes().is_none());
+    assert_eq!(all(&[equal, PLAIN]).len(), texts(PLAIN).len() + 2);
 }
 
 #[test]
@@ -123,7 +124,7 @@ fn size_raises_the_first_scope_before_the_others() {
 
     assert_eq!(
         [&requests(2)[..3], &requests(5)[..3], &requests(6)[..3]],
-        [[2, 2, 2], [5, 3, 4], [6, 4, 5]]
+        [[2, 2, 2], [5, 3, 3], [6, 4, 4]]
     );
 }
 

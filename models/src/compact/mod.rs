@@ -304,7 +304,8 @@ impl Reducer {
             {
                 if tables.perform(state, id) {
                     *steps_left -= 1;
-                    state.is_safe &= tables.judge_pairs(&state.locals).is_ok();
+                    let changed = state.locals[tables[id].actor];
+                    state.is_safe &= tables.judge_beside(changed, &state.locals).is_ok();
                 }
                 next = tables.first_delivery(state, only);
                 has_sent |= next.is_some();

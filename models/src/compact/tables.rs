@@ -134,6 +134,8 @@ pub(crate) struct Tables {
     steps: AHashMap<Input, Option<Step>>,
     /// The verdict of the safety properties, by [`Tables::observed`].
     safe: AHashMap<u64, bool>,
+    /// The pairs of local states that keep a reader's invariants, as one bit each in blocks of 64.
+    good_pairs: AHashMap<(u32, u32), u64>,
     /// Whether the choice of a replica has ever done something other than sending it one request.
     pub has_irregular_choice: bool,
 }
@@ -153,6 +155,7 @@ impl Tables {
             indexes: AHashMap::new(),
             steps: AHashMap::new(),
             safe: AHashMap::new(),
+            good_pairs: AHashMap::new(),
             has_irregular_choice: false,
         }
     }
@@ -367,26 +370,34 @@ impl Tables {
     }
 
     /// Judges a reader's invariants on two actors, in both orders. Fails with the name of a broken one.
-    pub fn judge_pair(&self, a: LocalId, b: LocalId) -> Result<(), &'static str> {
+    pub fn judge_pair(&mut self, a: LocalId, b: LocalId) -> Result<(), &'static str> {
+        let (LocalId(low), LocalId(high)) = (a.min(b), a.max(b));
+        let (block, bit) = ((high, low / 64), 1 << (low % 64));
+        if self.good_pairs.get(&block).is_some_and(|bits| bits & bit != 0) {
+            return Ok(());
+        }
+
         let [a, b] = [a, b].map(|id| Actor::new(&self.model, self[id].actor, &self[id].state));
         for &Invariant { name, holds } in &self.model.invariants {
             if !holds(a, b) || !holds(b, a) {
                 return Err(name);
             }
         }
+        *self.good_pairs.entry(block).or_default() |= bit;
         Ok(())
     }
 
-    /// Judges a reader's invariants on each two of these actors, and on each with itself.
-    pub fn judge_pairs(&self, locals: &[LocalId]) -> Result<(), &'static str> {
+    /// Judges a reader's invariants on one actor, paired with each of these.
+    pub fn judge_beside(&mut self, one: LocalId, others: &[LocalId]) -> Result<(), &'static str> {
         if self.model.invariants.is_empty() {
             return Ok(());
         }
+        others.iter().try_for_each(|&other| self.judge_pair(one, other))
+    }
 
-        for (index, &a) in locals.iter().enumerate() {
-            locals[index..].iter().try_for_each(|&b| self.judge_pair(a, b))?;
-        }
-        Ok(())
+    /// Judges a reader's invariants on each two of these actors, and on each with itself.
+    pub fn judge_pairs(&mut self, locals: &[LocalId]) -> Result<(), &'static str> {
+        (0..locals.len()).try_for_each(|index| self.judge_beside(locals[index], &locals[index..]))
     }
 
     /// Returns whether a client has an open request, although no fault has hit a client. Only then does

@@ -98,7 +98,7 @@ impl Cloud {
     /// Visits each state with itself, and each two linked states, up to the first error.
     pub fn try_each_pair<E>(
         &self,
-        visit: impl Fn(LocalId, LocalId) -> Result<(), E>,
+        mut visit: impl FnMut(LocalId, LocalId) -> Result<(), E>,
     ) -> Result<(), E> {
         for (a, first) in self.states() {
             let earlier = ones(&self.links[a]).take_while(|&b| b < a);

@@ -326,7 +326,7 @@ impl Folder {
             return Ok(index);
         }
 
-        let tables = &self.handlers.reducer.tables;
+        let tables = &mut self.handlers.reducer.tables;
         if !tables.model.invariants.is_empty() {
             cloud.try_each_pair(|a, b| tables.judge_pair(a, b)).map_err(Doubt::Invariant)?;
         }
@@ -384,7 +384,7 @@ impl Folder {
         outside: &CompactState,
         cloud: usize,
     ) -> Result<(), Doubt> {
-        let tables = &self.handlers.reducer.tables;
+        let tables = &mut self.handlers.reducer.tables;
         if tables.model.invariants.is_empty() {
             return Ok(());
         }
