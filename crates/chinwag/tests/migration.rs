@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use std::{net::SocketAddr, path::Path, time::Duration};
 
 mod compatible;
+mod rolling;
 mod tables;
 
 /// Defines a service whose value is the list of its operations.

@@ -177,8 +177,9 @@ impl<S: Service> Cluster<S> {
 
     /// Waits until all running replicas have applied the same updates, and compares them.
     ///
-    /// During an upgrade, old replicas cannot read the updates of new ones. The method does not wait for
-    /// those updates, and compares an old replica with a new one only if they have applied the same updates.
+    /// During an upgrade, old replicas may be unable to read the updates of new ones. The method does not
+    /// wait for those updates, and compares an old replica with a new one only if they have applied the same
+    /// updates.
     ///
     /// # Panics
     ///

@@ -22,7 +22,10 @@ use chinwag_node::{
     replica::Verdict,
     storage::REMEDY,
     transport::CongestionControl,
-    wire::{LinkError, LostPeer, Names, PanicReport, Readiness, SLOW_DISK_REMEDY, Status},
+    wire::{
+        LinkError, LostPeer, Names, PanicReport, Readiness, SLOW_DISK_REMEDY, Status,
+        USELESS_SNAPSHOT,
+    },
 };
 use chinwag_proto::{causal::ReplicaId, membership::MemberName};
 use chinwag_runtime::{client::QuicConnection, net};
@@ -314,7 +317,10 @@ impl Probe<'_> {
         if status.is_slow {
             found.push(format!("it is not ready, but {}", Readiness::Slow));
         }
-        if status.needs_snapshot {
+        // The advice on damaged data would mislead if the replica itself says what its snapshot lacks.
+        let knows_cause =
+            status.data_problem.as_ref().is_some_and(|text| text.starts_with(USELESS_SNAPSHOT));
+        if status.needs_snapshot && !knows_cause {
             found.push(format!("{}. {REMEDY}", Readiness::Behind));
         }
         if status.cannot_acknowledge {

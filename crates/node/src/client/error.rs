@@ -101,7 +101,7 @@ pub enum ClientError {
     /// The replicas speak another version of the protocol, so the request has no effect.
     #[error(
         "refused, without effect: the replica speaks wire format {replica}, and this program \
-         {WIRE_VERSION}. Upgrade the older program, one release at a time"
+         {WIRE_VERSION}. Upgrade the older program"
     )]
     OtherWireVersion {
         /// The version of a replica.

@@ -47,7 +47,7 @@ pub enum LeaseFailure {
     Lost(String),
     /// The time to live is too short: the lease keeps expiring before its confirmation arrives.
     TooShort(String),
-    /// A replica with a later version of the store has not reported the fencing token.
+    /// A replica with an incompatible version of the store has not reported the fencing token.
     OtherVersion(String),
     /// The wait is over, and the replicas have not shown in time who holds the lock.
     NoQuorum(String),
@@ -184,9 +184,9 @@ impl Acquisition {
                 let fence = match outcome {
                     // The update has renewed a place, which keeps its fencing token.
                     Some(StoreOp::Lock { fence: Some(fence), .. }) => fence,
-                    // A replica of a later version reports no outcome. We cannot use the position of this
-                    // update instead: that of a renewal would exceed the fencing tokens of the clients behind
-                    // us.
+                    // A replica of an incompatible version reports no outcome. We cannot use the position of
+                    // this update instead: that of a renewal would exceed the fencing tokens of the clients
+                    // behind us.
                     None if may_be_renewal => {
                         return Err(LeaseFailure::OtherVersion(self.params.key.clone()));
                     }

@@ -959,7 +959,7 @@ impl Session {
                 requests.dispatcher_mut().on_oversized_reply(id, bytes);
             }
             Packet::PollReply { id, result } => {
-                subscription.on_reply(sender, header.timeline, id, result);
+                subscription.on_reply(sender, header, id, result);
             }
             Packet::Status(round, status) => self.on_status(now, sender, round, status),
             // The member to which this session is bound has asked one of its peers for us.

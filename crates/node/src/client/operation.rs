@@ -126,7 +126,8 @@ pub struct Acknowledged<Op> {
     /// The timestamp of the update.
     pub ts: Timestamp,
     /// For an ordered update: the result of [`Service::decide`], for example the seat that was reserved.
-    /// `None` for a causal update, and if the replica has a later version of the service.
+    /// `None` for a causal update. A replica with a later version of the service reports it only if that
+    /// version is compatible and has the compact encoding, like those of the store.
     pub outcome: Option<Op>,
 }
 
@@ -183,8 +184,8 @@ pub struct IdempotencyKey {
     /// A collision-resistant digest of the operation. Replicas can differ permanently if two different
     /// operations have the same one.
     pub operation: [u8; 32],
-    /// The version of the service in which the client made the update, before any migration. With `None`, it
-    /// is the version of the session.
+    /// The version of the service that the client has named, before any migration. With `None`, it is
+    /// [`Service::COMPATIBLE_SINCE`], which stays the same if the service grows between two attempts.
     pub version: Option<u32>,
 }
 

@@ -32,7 +32,7 @@ use crate::{
         ClientError, Completion, Contact, OperationId, Output, Replicas, Route, SessionParts,
     },
     wire::{
-        Claim, Codec, CursorProof, Notification, NotificationKind, POLL_HELD_FOR,
+        Claim, Codec, CursorProof, Header, Notification, NotificationKind, POLL_HELD_FOR,
         PROGRESS_INTERVAL_MIN, Poll, PollError, PollResult, ResumePoint, SessionError,
         SessionToken,
     },
@@ -126,6 +126,8 @@ struct Reply {
     sender: Contact,
     /// The timeline of the sender.
     timeline: Timeline,
+    /// The sender's version of the service.
+    version: u32,
     /// A [`PollResult`], followed by the notification if there is one.
     bytes: Vec<u8>,
 }
@@ -280,11 +282,12 @@ impl Subscription {
     }
 
     /// Stores the reply to the current poll, and ignores replies to earlier ones.
-    pub fn on_reply(&mut self, sender: Contact, timeline: Timeline, id: RequestId, bytes: Vec<u8>) {
+    pub fn on_reply(&mut self, sender: Contact, header: &Header, id: RequestId, bytes: Vec<u8>) {
         if let Some(state) = &mut self.state
             && state.poll.id == id
         {
-            state.reply = Some(Reply { sender, timeline, bytes });
+            let Header { timeline, types, .. } = *header;
+            state.reply = Some(Reply { sender, timeline, version: types.version, bytes });
         }
     }
 
@@ -401,7 +404,7 @@ impl PollState {
 
         // An unreadable answer means that the service has other types, so every replica would send the same.
         // A cursor does not depend on the service, so only this reply is bad.
-        let notification = Notification::decode(cx.setup.codec.service, rest)
+        let notification = Notification::decode(cx.setup.codec.service, reply.version, rest)
             .map_err(ClientError::UnreadableAnswer)?;
         let Ok((resume_point, proof)) = notification.cursor.open(cx.setup.codec) else {
             return Ok(None);

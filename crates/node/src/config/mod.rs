@@ -61,7 +61,7 @@ pub struct Config {
     pub replicas: Vec<String>,
     /// The addresses of the read replicas that clients with this config file use for queries: `host:port`.
     /// They are numbered after the addresses in `replicas`. Only clients need this list.
-    #[serde(default, skip_serializing_if = "Vec::is_empty", alias = "readers")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub read_replicas: Vec<String>,
     /// The cluster configuration, as a member has just reported it. No file has this setting.
     #[serde(skip)]

@@ -25,7 +25,7 @@ pub struct HostConfig {
     /// The constants of the protocol. `node.membership` is used only until the storage has a cluster
     /// configuration.
     pub node: ReplicaNode,
-    /// The encoding of messages. Peers count as supporting its version until they say otherwise.
+    /// The encoding of messages.
     pub codec: Codec,
     /// How often each peer is considered for gossip.
     pub gossip_interval: Duration,

@@ -46,8 +46,10 @@ impl Host {
         // adds it back.
         let damage =
             self.damage.as_deref().map(|text| text.trim_end_matches(REMEDY).trim_end_matches(". "));
-        let problem =
-            damage.or(self.peers.unreadable_data()).or(self.cx.journal.snapshot_failure());
+        let problem = damage
+            .or(self.installer.problem())
+            .or(self.peers.unreadable_data())
+            .or(self.cx.journal.snapshot_failure());
 
         let membership = self.cx.machine.node().membership;
         let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
@@ -207,7 +209,7 @@ impl Host {
 
     /// Returns whether gossip cannot bring this replica up to date, because its data are corrupt or its peers
     /// have trimmed records that it lacks.
-    fn needs_snapshot(&self) -> bool {
+    pub(super) fn needs_snapshot(&self) -> bool {
         self.damage.is_some()
             || self.peers.have_trimmed_beyond(self.cx.machine.durable().replica_ts())
     }

@@ -7,7 +7,7 @@ use super::{
     DropReason, Envelope, HostConfig, HostError, HostParts,
     membership::commands::{Departure, Relocation},
     read_replicas::{Following, Joining, ReadReplicas},
-    snapshot::installer::{SnapshotInstaller, SnapshotProgress},
+    snapshot::installer::SnapshotInstaller,
 };
 use crate::{
     protocol::Gossip,
@@ -50,7 +50,6 @@ pub(super) enum ReadReplicaOutcome {
     Done,
     /// The protocol must handle this gossip.
     Gossip(Gossip),
-    Snapshot(SnapshotProgress),
     /// Read replicas do not handle this kind of packet.
     Dropped(DropReason),
 }
@@ -144,10 +143,10 @@ impl ReadReplica {
                 gossip.map_or(ReadReplicaOutcome::Done, ReadReplicaOutcome::Gossip)
             }
             Packet::SnapshotChunk(chunk) => {
-                let progress = installer.on_chunk(cx, member, &chunk, |packet, outbox| {
+                installer.on_chunk(cx, member, &chunk, |packet, outbox| {
                     self.following.send_to_source(&packet, outbox);
                 })?;
-                ReadReplicaOutcome::Snapshot(progress)
+                ReadReplicaOutcome::Done
             }
             Packet::ConfigurationReply(reply) if let Some(joining) = &mut self.joining => {
                 joining.on_configuration_reply(cx.now, cx.machine.name_of(member), reply);

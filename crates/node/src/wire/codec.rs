@@ -5,7 +5,10 @@ use crate::{
     protocol::ServiceVTable,
     wire::{ClusterId, InstanceId, Schema, VALUE_BYTES_DEFAULT},
 };
-use chinwag_proto::membership::{ClusterSecret, MemberEpoch, Membership, Period, Timeline};
+use chinwag_proto::{
+    membership::{ClusterSecret, MemberEpoch, Membership, Period, Timeline},
+    service::ServiceTypes,
+};
 
 /// Writes and reads the messages of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +28,7 @@ pub struct Codec {
     /// Whether the cluster still has its original members, even if its configuration has changed in other
     /// ways.
     pub(crate) has_original_members: bool,
-    /// The service version for which answers are encoded, or `None` for this program's own version.
+    /// The receiver's version of the service, or `None` for this program's own version.
     pub(crate) service_version: Option<u32>,
     /// The fingerprint of the service's types, or zero if the sender does not know or use them.
     pub(crate) types: u32,
@@ -84,13 +87,31 @@ impl Codec {
         Self { records_max: records_max.max(1), ..self }
     }
 
-    /// Writes answers for a client that uses this version of the service.
+    /// Writes operations and answers for a receiver that has this version of the service.
     pub fn for_service_version(self, version: u32) -> Self {
         Self { service_version: Some(version), ..self }
     }
 
-    /// Returns the service version for which answers are encoded.
-    pub(crate) fn answer_version(&self) -> u32 {
+    /// Returns the receiver's version of the service.
+    pub(crate) fn receiver_version(&self) -> u32 {
         self.service_version.unwrap_or(self.service.version)
+    }
+
+    /// Returns whether the receiver has an earlier version, to which this one has only added.
+    pub(crate) fn extends_receiver(&self) -> bool {
+        (self.service.compatible_since..self.service.version).contains(&self.receiver_version())
+    }
+
+    /// Returns the types that a header names for the operations in its message.
+    ///
+    /// A receiver refuses all operations of a later version, because it cannot know what they mean. Only we
+    /// know that they mean the same as in its own, so we name that version. This is safe, because the
+    /// receiver drops a message with a variant or a field that it lacks.
+    pub(crate) fn named_types(&self) -> ServiceTypes {
+        if self.extends_receiver() {
+            ServiceTypes { version: self.receiver_version(), fingerprint: 0 }
+        } else {
+            ServiceTypes { version: self.service.version, fingerprint: self.types }
+        }
     }
 }

@@ -22,7 +22,7 @@ use chinwag_proto::{
     Refusal, Sender,
     causal::{ReplicaId, RequestId, Timestamp},
     membership::MemberEpoch,
-    service::{Service, ServicePanic, ServiceTypes},
+    service::{Encoding, Service, ServicePanic, ServiceTypes},
     storage::encoding::DataError,
 };
 use chinwag_service::dynamic::erased::EarlierVersion;
@@ -62,13 +62,19 @@ impl Codec {
                 self.encode_message(sender, &Message::Refused { id: *id, reason })
             }
             Message::UpdateReply { id, ts, decided: Some(op) }
-                if self.answer_version() != self.service.version =>
+                if self.receiver_version() != self.service.version =>
             {
+                // A client that cannot read the reply would not learn that its update has succeeded. Only
+                // in the compact encoding do we know that the operations of its version have no new fields.
+                let is_readable =
+                    self.extends_receiver() && self.service.encoding == Encoding::Compact;
+                let decided = is_readable.then(|| op.clone());
+
                 let id = *id;
                 let ts = ts.clone();
                 let packet = match reason_to_decline(op) {
                     Some(reason) => Packet::Declined { id, ts, reason },
-                    None => Packet::Message(Message::UpdateReply { id, ts, decided: None }),
+                    None => Packet::Message(Message::UpdateReply { id, ts, decided }),
                 };
                 self.encode(sender, &packet)
             }
@@ -127,14 +133,17 @@ impl Codec {
         // configuration, although their config file already lists all members.
         let hides_epoch = self.has_original_members && is_for_client;
         let member = if hides_epoch { MemberEpoch::default() } else { self.member_epoch };
-        let fingerprint = if is_for_client { 0 } else { self.types };
+        let mut types = self.named_types();
+        if is_for_client {
+            types.fingerprint = 0;
+        }
 
         Header {
             kind,
             is_checked: false,
             cluster: self.cluster,
             sender,
-            types: ServiceTypes { version: self.service.version, fingerprint },
+            types,
             instance: if is_for_peer { self.instance } else { InstanceId::default() },
             identity: own.or(self.identity),
             receiver: None,
@@ -179,11 +188,11 @@ impl Codec {
         ts: &Timestamp,
         answer: &ErasedAnswer,
     ) -> Result<Vec<u8>, EncodeError> {
-        let earlier = EarlierVersion::find(self.service, self.answer_version());
+        let earlier = EarlierVersion::find(self.service, self.receiver_version());
         // The header names the version that is actually written. If that is a later, compatible one, the
         // client knows that it must skip new fields.
         let version =
-            earlier.as_ref().map_or(self.answer_version(), |earlier| earlier.vtable().version);
+            earlier.as_ref().map_or(self.receiver_version(), |earlier| earlier.vtable().version);
         let mut header = self.header(sender, Kind::ToClient);
         header.types.version = version;
 

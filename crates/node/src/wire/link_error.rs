@@ -143,8 +143,7 @@ impl fmt::Display for LinkError {
             Self::OtherVersion { theirs, ours } => {
                 return write!(
                     f,
-                    "it speaks wire format {theirs}, and this program {ours}. Upgrade the older program, \
-                     one release at a time"
+                    "it speaks wire format {theirs}, and this program {ours}. Upgrade the older program"
                 );
             }
             Self::NewerService => {

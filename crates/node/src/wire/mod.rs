@@ -85,9 +85,10 @@ pub use relay::{Relay, Requester};
 pub use schema::Schema;
 pub use status::{
     DATA_PROBLEM_BYTES_MAX, Divergence, FreeSpace, PanicReport, PeerLink, Readiness, Status,
+    USELESS_SNAPSHOT,
 };
 pub use token::{SessionError, SessionToken, TokenTime};
-pub use versions::{Versions, WIRE_VERSION, WIRE_VERSIONS};
+pub use versions::{Versions, WIRE_VERSION};
 pub use watch_cursor::{CursorProof, WatchCursor};
 
 pub(crate) use encoding::Unreadable;

@@ -12,7 +12,7 @@ use chinwag_proto::{
     service::{Encoding, Service},
     storage::encoding::{self, DataError, Origin},
 };
-use chinwag_service::dynamic::erased::{Erased, Part};
+use chinwag_service::dynamic::erased::{EarlierVersion, Erased, Part};
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use std::sync::Arc;
@@ -88,10 +88,31 @@ impl Notification {
         }
     }
 
-    /// Decodes the notification in the reply to a poll. No input can overflow the stack.
-    pub(crate) fn decode(service: &'static ServiceVTable, bytes: &[u8]) -> Result<Self, DataError> {
+    /// Migrates the notification for a subscriber of an earlier version. Returns `None` if that version has
+    /// no such answer.
+    ///
+    /// Updates cannot be migrated backwards, so they are left out, and the kind `TooOld` says so.
+    #[doc(hidden)]
+    pub fn for_earlier_version(&self, earlier: &EarlierVersion) -> Option<Self> {
+        let kind = if self.updates.is_empty() { self.kind } else { NotificationKind::TooOld };
+        let answer = match &self.answer {
+            Some(answer) => Some(earlier.migrate_answer(answer.clone())?),
+            None => None,
+        };
+        Some(Self { kind, updates: Vec::new(), answer, cursor: self.cursor.clone() })
+    }
+
+    /// Decodes the notification from a replica with this version of the service. No input can overflow the
+    /// stack.
+    pub(crate) fn decode(
+        service: &'static ServiceVTable,
+        version: u32,
+        bytes: &[u8],
+    ) -> Result<Self, DataError> {
         if service.encoding == Encoding::SelfDescribing {
-            return service.scope(|| encoding::decode::<ErasedService, _>(bytes));
+            let origin =
+                if version > service.version { Origin::LaterVersion } else { Origin::Replica };
+            return whole(service.scope(|| encoding::take::<ErasedService, _>(bytes, origin))?);
         }
 
         // In the compact encoding, the operations and the answer are byte strings. Their `Deserialize` does
@@ -159,8 +180,12 @@ fn decode_part<P: Part>(
     service: &'static ServiceVTable,
     bytes: &[u8],
 ) -> Result<Erased<P>, DataError> {
-    let (part, rest) = service.take(bytes, Origin::Client)?;
-    if rest.is_empty() { Ok(part) } else { Err(DataError::new("extra bytes follow the data")) }
+    whole(service.take(bytes, Origin::Client)?)
+}
+
+/// Returns decoded data, unless they have left some bytes over.
+fn whole<T>((data, rest): (T, &[u8])) -> Result<T, DataError> {
+    if rest.is_empty() { Ok(data) } else { Err(DataError::new("extra bytes follow the data")) }
 }
 
 #[cfg(test)]
@@ -184,7 +209,8 @@ mod tests {
         let is_read = |levels| {
             let op = ByteBuf::from([&level.repeat(levels), innermost].concat());
             let fields = (NotificationKind::Changed, vec![(id, op)], None::<ByteBuf>, &cursor);
-            Notification::decode(service, &postcard::to_allocvec(&fields).unwrap()).is_ok()
+            Notification::decode(service, service.version, &postcard::to_allocvec(&fields).unwrap())
+                .is_ok()
         };
 
         assert_eq!([3, 100_000].map(is_read), [true, false]);

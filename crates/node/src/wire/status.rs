@@ -18,6 +18,9 @@ use std::{fmt, time::Duration};
 /// Maximum length of [`Status::data_problem`], in bytes.
 pub const DATA_PROBLEM_BYTES_MAX: usize = 240;
 
+/// The beginning of a [`Status::data_problem`] that says why the replica has dropped its last snapshot.
+pub const USELESS_SNAPSHOT: &str = "it cannot use the snapshot of";
+
 /// The status of a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Status {

@@ -3,16 +3,12 @@
 
 use crate::storage::{BACKUP_VERSION, FORMAT_VERSION};
 use serde::{Deserialize, Serialize};
-use std::{fmt, ops::RangeInclusive};
+use std::fmt;
 
-/// The newest version of the wire format that this program speaks.
+/// The version of the wire format. The handshake of a connection fails unless both ends have the same (ALPN).
 pub const WIRE_VERSION: u8 = 20;
 
-/// All versions of the wire format that this program speaks, including that of the previous release. The
-/// handshake of a connection selects the newest one that both ends have (ALPN).
-pub const WIRE_VERSIONS: RangeInclusive<u8> = 20..=WIRE_VERSION;
-
-/// The release of a program, and the newest formats that it writes.
+/// The release of a program, and the formats that it writes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Versions {
     /// The release of chinwag, such as `0.1.0`.

@@ -66,7 +66,8 @@ pub enum LeaseError {
     /// The replicas need longer for an ordered update than the lease lasts.
     #[error("the lease on {0:?} ended before its confirmation arrived. Use a longer time to live")]
     TooShort(String),
-    /// A replica has a later version of the store, whose replies do not tell this client its fencing token.
+    /// A replica has a later, incompatible version of the store, whose replies do not tell this client its
+    /// fencing token.
     #[error("cannot wait for the lock {0:?} at a replica of a later version. Upgrade this program")]
     OtherVersion(String),
     /// The wait is over, and the replicas have not shown in time who holds the lock.

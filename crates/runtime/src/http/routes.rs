@@ -219,7 +219,7 @@ pub async fn run_update(
     // The idempotency key covers the operation before its migration, so that an upgraded server still
     // recognises a retry.
     let key = idempotency::key(headers, rights.token_name(), &original, text)?
-        .map(|key| IdempotencyKey { version: version.map(ClientVersion::number), ..key });
+        .map(|key| IdempotencyKey { version: version.and_then(ClientVersion::number), ..key });
     let reuse = idempotency::token_reuse(headers)?;
     drop(original);
 

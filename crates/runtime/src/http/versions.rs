@@ -8,9 +8,8 @@ use axum::{
 };
 use chinwag_node::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable},
-    wire::{Notification, NotificationKind},
+    wire::Notification,
 };
-use chinwag_proto::service::ServicePanic;
 use chinwag_service::{dynamic::erased::EarlierVersion, store::Store};
 use std::sync::Arc;
 
@@ -79,8 +78,9 @@ impl ClientVersion {
         }
     }
 
-    pub fn number(&self) -> u32 {
-        self.number
+    /// Returns the number of the version, unless the service is the store, whose clients name none.
+    pub fn number(&self) -> Option<u32> {
+        (!self.service.is::<Store>()).then_some(self.number)
     }
 
     /// Returns the service version whose types read the requests of the client, and write its responses.
@@ -113,26 +113,22 @@ impl ClientVersion {
     /// Migrates an answer for the client.
     pub fn answer(&self, answer: ErasedAnswer) -> Result<ErasedAnswer> {
         let Some(earlier) = &self.earlier else { return Ok(answer) };
-        let remedy = "Upgrade the client, or write `migrate_answer`";
-        let answer =
-            ServicePanic::catch("migrate_answer", &self.number, || earlier.migrate_answer(answer));
-        answer.ok().flatten().ok_or_else(|| self.refusal("cannot migrate the answer", remedy))
+        earlier.migrate_answer(answer).ok_or_else(|| self.answer_refusal())
     }
 
-    /// Migrates a notification for the client. Updates cannot be migrated to an earlier version, so they are
-    /// left out, and the kind `TooOld` tells the client so.
+    /// Migrates a notification for the client.
     pub fn notification(&self, notification: Arc<Notification>) -> Result<Arc<Notification>> {
-        if self.reads_operations() {
-            return Ok(notification);
+        match &self.earlier {
+            Some(earlier) if !self.reads_operations() => {
+                let migrated = notification.for_earlier_version(earlier);
+                migrated.map(Arc::new).ok_or_else(|| self.answer_refusal())
+            }
+            Some(_) | None => Ok(notification),
         }
+    }
 
-        let Notification { kind, updates, answer, cursor } = &*notification;
-        Ok(Arc::new(Notification {
-            kind: if updates.is_empty() { *kind } else { NotificationKind::TooOld },
-            updates: Vec::new(),
-            answer: answer.clone().map(|answer| self.answer(answer)).transpose()?,
-            cursor: cursor.clone(),
-        }))
+    fn answer_refusal(&self) -> Problem {
+        self.refusal("cannot migrate the answer", "Upgrade the client, or write `migrate_answer`")
     }
 
     fn refusal(&self, cause: &str, remedy: &str) -> Problem {

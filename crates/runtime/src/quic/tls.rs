@@ -3,8 +3,8 @@
 //!
 //! The *caller* is the end that dials, and a *root key* is a certificate authority of the cluster (see
 //! `tls/key_ring.rs`). The caller names its root key as the server name (SNI), so that a replica can show the
-//! matching certificate during a rotation. The caller offers one application protocol (ALPN) for each of its
-//! wire versions, whose name also says whether it is a client or a peer.
+//! matching certificate during a rotation. The caller offers an application protocol (ALPN), whose name has
+//! its wire version and says whether it is a client or a peer.
 //!
 //! In TLS 1.3, the caller finishes the handshake first. So it can be refused after it has begun to send, and
 //! [`Refused`] then tells it that the replica has read nothing.
@@ -13,7 +13,7 @@ use super::TransportDrop;
 use crate::tls::{Identity, KeyRing, PROVIDER, client_verifier};
 use chinwag_node::{
     transport::KeyRole,
-    wire::{LinkError, WIRE_VERSION, WIRE_VERSIONS},
+    wire::{LinkError, WIRE_VERSION},
 };
 use chinwag_proto::{causal::ReplicaId, membership::KeyId};
 use quinn_proto::{
@@ -66,8 +66,8 @@ impl Tls {
 
         // TLS selects the first of these protocols that the caller offers. Other versions pass the handshake
         // and fail in `admit`, because an alert of TLS could tell neither end the version of the other one.
-        let others = (0..=u8::MAX).filter(|version| !WIRE_VERSIONS.contains(version));
-        for version in WIRE_VERSIONS.rev().chain(others.rev()) {
+        let others = (0..=u8::MAX).filter(|version| *version != WIRE_VERSION);
+        for version in [WIRE_VERSION].into_iter().chain(others.rev()) {
             config.alpn_protocols.extend(Caller::ALL.map(|caller| caller.protocol(version)));
         }
 
@@ -83,7 +83,7 @@ impl Tls {
             .expect("the cipher belongs to TLS 1.3")
             .with_root_certificates(RootCertStore { roots: vec![key.root.anchor.clone()] })
             .with_client_cert_resolver(Arc::new(certificate));
-        config.alpn_protocols = WIRE_VERSIONS.map(|version| caller.protocol(version)).collect();
+        config.alpn_protocols = vec![caller.protocol(WIRE_VERSION)];
         config.resumption = Resumption::disabled();
 
         Arc::new(config.try_into().expect("the cipher is the initial one of QUIC"))
@@ -114,7 +114,7 @@ impl Tls {
         if hello.caller == Caller::Peer && identity.key.role == KeyRole::Client {
             return Err(Rejection::WrongRole);
         }
-        if !WIRE_VERSIONS.contains(&hello.version) {
+        if hello.version != WIRE_VERSION {
             return Err(Rejection::OtherVersion(hello.version));
         }
         Ok(())

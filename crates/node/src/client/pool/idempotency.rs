@@ -42,7 +42,7 @@ pub fn parse_idempotency_key(
 /// Returns a digest that is equal for retries, and different for different operations.
 fn digest(op: &ErasedOp, source: Option<&[u8]>) -> Result<[u8; 32], String> {
     // The operations of the store have no hash tables and no random defaults, so each has one encoding. It
-    // changes only with the version of the store, which the identifier of an update covers anyway.
+    // changes only with an incompatible version of the store, which the identifier covers anyway.
     if op.service().is::<Store>() {
         let encoded =
             op.encode().map_err(|error| format!("the operation cannot be encoded: {error}"))?;

@@ -385,7 +385,7 @@ impl Requests {
         Self::check_op(cx.setup.codec, &op)?;
 
         let time_ms = self.token_time.ms.saturating_add(reuse.age_ms.into());
-        let version = key.version.unwrap_or(cx.setup.codec.service.version);
+        let version = key.version.unwrap_or(cx.setup.codec.service.compatible_since);
         let keyed_id = key.identifier(self.seen(), self.token_period, time_ms, version);
 
         // `end_keyed` returns to the session's own identifier.

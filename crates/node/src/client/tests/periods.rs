@@ -6,8 +6,11 @@
 
 use super::*;
 use crate::replica::fixtures::add;
-use chinwag_proto::membership::Period;
-use chinwag_service::store::{Store, StoreOp};
+use chinwag_proto::{
+    membership::Period,
+    service::{AppliedUpdate, Service},
+};
+use serde::{Deserialize, Serialize};
 
 fn refuse(session: &mut Session, id: RequestId, period: Period) {
     reply(session, Message::Refused { id, reason: Refusal::OutsideWindow { period } });
@@ -122,7 +125,22 @@ fn keyed_update_has_the_period_of_its_token() {
 }
 
 #[test]
-fn keyed_update_has_another_identifier_in_another_version() {
+fn identifier_changes_only_with_an_incompatible_version() {
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+    struct Version<const NUMBER: u32, const SINCE: u32>;
+
+    impl<const NUMBER: u32, const SINCE: u32> Service for Version<NUMBER, SINCE> {
+        const VERSION: u32 = NUMBER;
+        const COMPATIBLE_SINCE: u32 = SINCE;
+        type Op = ();
+        type Query = ();
+        type Answer = ();
+
+        fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
+
+        fn answer(&self, (): &()) {}
+    }
+
     let identifier = |op: ErasedOp| {
         let key =
             IdempotencyKey { name: "order".into(), number: 0, operation: [1; 32], version: None };
@@ -131,9 +149,8 @@ fn keyed_update_has_another_identifier_in_another_version() {
         session.submit(START, Operation::Keyed { key, op, reuse: Default::default() }).unwrap();
         sent_updates(&mut session)[0].id
     };
-    let store_op = ErasedOp::new::<Store>(StoreOp::Delete("key".into()));
-    assert_ne!(store_op.service().version, add(1).service().version);
+    let first = identifier(ErasedOp::new::<Version<8, 8>>(()));
 
-    assert_eq!(identifier(add(1)), identifier(add(1)));
-    assert_ne!(identifier(add(1)), identifier(store_op));
+    assert_eq!(identifier(ErasedOp::new::<Version<9, 8>>(())), first);
+    assert_ne!(identifier(ErasedOp::new::<Version<9, 9>>(())), first);
 }

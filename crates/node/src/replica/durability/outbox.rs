@@ -15,13 +15,15 @@ use chinwag_proto::{
     causal::{ReplicaId, Timestamp},
     membership::{ClusterSecret, Digests, Membership, Timeline},
 };
-use std::{mem, net::SocketAddr};
+use std::{collections::BTreeMap, mem, net::SocketAddr};
 
 /// The output of a host, from the step that causes it until the end of the next commit.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     me: ReplicaId,
     codec: Codec,
+    /// The version of the service that each peer has named in its last heartbeat or reply to one.
+    peer_versions: BTreeMap<ReplicaId, u32>,
     /// Whether gossip carries the digests of records.
     sends_digests: bool,
     /// The messages of the protocol.
@@ -49,6 +51,7 @@ impl Outbox {
         Self {
             me,
             codec: Codec { instance, ..config.codec.with_types() },
+            peer_versions: BTreeMap::new(),
             sends_digests: !config.grace.is_zero(),
             messages: Vec::new(),
             packets: Vec::new(),
@@ -77,6 +80,11 @@ impl Outbox {
             replica.configuration().is_none_or(|configuration| configuration.changes == 0);
     }
 
+    /// Notes the version of the service that a peer runs, for the operations that it gets from now on.
+    pub fn set_peer_version(&mut self, peer: ReplicaId, version: u32) {
+        self.peer_versions.insert(peer, version);
+    }
+
     // ---- queueing ----
 
     /// Returns the queued messages of the protocol.
@@ -95,14 +103,15 @@ impl Outbox {
 
     /// Queues a packet for an explicit address.
     pub fn queue_addressed(&mut self, to: Address, packet: &Packet) {
-        if let Some(bytes) = self.encode(packet) {
+        if let Some(bytes) = self.encode(packet, self.codec.service.version) {
             self.queue_bytes(to, payload::name(packet), bytes);
         }
     }
 
-    /// Encodes a packet that several receivers get. Returns `None` if it cannot be encoded.
-    pub fn encode(&self, packet: &Packet) -> Option<Vec<u8>> {
-        self.codec.encode(Sender::Replica(self.me), packet).ok()
+    /// Encodes a packet for receivers with this version of the service. Returns `None` if it cannot be
+    /// encoded.
+    pub fn encode(&self, packet: &Packet, version: u32) -> Option<Vec<u8>> {
+        self.codec.for_service_version(version).encode(Sender::Replica(self.me), packet).ok()
     }
 
     /// Queues an encoded message of this kind for an explicit address.
@@ -129,7 +138,8 @@ impl Outbox {
     ) -> usize {
         let digests = if self.sends_digests { digests.for_gossip(&fragment) } else { Vec::new() };
         let packet = Packet::Message(Message::Gossip(fragment));
-        let encoded = self.codec.encode_for_peer(self.me, peer, &packet, || flow, digests);
+        let codec = self.codec_for(peer, &packet);
+        let encoded = codec.encode_for_peer(self.me, peer, &packet, || flow, digests);
         self.release(to.into(), payload::name(&packet), encoded, observer)
     }
 
@@ -142,7 +152,8 @@ impl Outbox {
         flow: impl FnOnce() -> Flow,
         observer: &mut dyn Observer,
     ) {
-        let encoded = self.codec.encode_for_peer(self.me, peer, packet, flow, Vec::new());
+        let codec = self.codec_for(peer, packet);
+        let encoded = codec.encode_for_peer(self.me, peer, packet, flow, Vec::new());
         self.release(to.into(), payload::name(packet), encoded, observer);
     }
 
@@ -176,6 +187,15 @@ impl Outbox {
             self.release(to, kind, Ok(bytes), observer);
         }
         mem::take(&mut self.released)
+    }
+
+    /// Returns the codec that writes a packet for a peer. Only messages of the protocol carry operations. All
+    /// other packets name our own version, so that the peer learns it.
+    fn codec_for(&self, peer: ReplicaId, packet: &Packet) -> Codec {
+        match (packet, self.peer_versions.get(&peer)) {
+            (Packet::Message(_), Some(version)) => self.codec.for_service_version(*version),
+            _ => self.codec,
+        }
     }
 
     /// Returns the size of the released message, in bytes.

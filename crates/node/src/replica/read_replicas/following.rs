@@ -39,8 +39,7 @@ pub const PROBE_MEMBERS_INTERVAL: Duration = Duration::from_secs(10);
 /// That is enough for its poll to time out, and for it to ask all other members.
 const TIMELINE_KEPT_FOR: Duration = LOST_AFTER;
 
-/// The pause after an answer or a snapshot that the read replica could not use, for example because its disk
-/// is full.
+/// The pause after an answer that the read replica could not use, for example because its disk is full.
 const BACKOFF: Duration = Duration::from_secs(1);
 
 /// The state with which a read replica follows the members.
@@ -266,11 +265,11 @@ impl Following {
     /// Queues the polls, probes and requests for chunks that are due.
     pub fn send_requests(&mut self, cx: &mut HostParts, installer: &mut SnapshotInstaller) {
         let now = cx.now;
-        if let Some(request) = installer.next_request(now) {
+        if let Some(request) = installer.next_request(cx) {
             self.send_to_source(&request, &mut cx.outbox);
         }
         if installer.has_failed() {
-            self.try_next_source(cx, installer, now + BACKOFF);
+            self.try_next_source(cx, installer, now);
         }
 
         if self.answer_due_at().is_some_and(|at| now >= at) {
@@ -417,6 +416,7 @@ impl Following {
             ReadReplicaReply::Records(gossip)
                 if cx.machine.digests().differences(digests, &gossip.log).is_empty() =>
             {
+                installer.on_up_to_date();
                 self.switches_since_too_old = None;
                 self.expects_progress = !gossip.log.is_empty() && self.spool.is_none();
                 return Some(gossip);
@@ -516,7 +516,7 @@ impl Following {
         self.asked = None;
         self.poll_from = from;
         debug!(peer = ?self.members[source].id, "read replica chose a source");
-        installer.change_source(self.members[source].id);
+        installer.cancel();
         self.end_spool(&mut cx.journal);
     }
 
@@ -532,8 +532,13 @@ impl Following {
         reason: &str,
     ) {
         let source = self.members[self.source].name();
+        if !installer.begin(now, source.id, SnapshotReason::ReadReplica) {
+            // Keep polling during the pause, so that the members do not count as lost.
+            self.poll_from = now + BACKOFF;
+            return;
+        }
+
         info!("this replica fetches a snapshot from {source:?}, because {reason}");
-        installer.begin(now, source.id, SnapshotReason::ReadReplica);
         self.spool = Some(Spool::new(progress));
     }
 

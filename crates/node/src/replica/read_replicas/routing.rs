@@ -33,7 +33,8 @@ impl Host {
                 Some(DropReason::NoMember)
             }
             Packet::ReadReplicaPoll(poll) if let Role::Member(member) = &mut self.role => {
-                let dropped = member.read_replicas.on_poll(now, from, poll);
+                let dropped =
+                    member.read_replicas.on_poll(now, from, envelope.header.types.version, poll);
                 // A member that has lost its data polls only until it learns that its key is in use.
                 if from.key.own_id().is_some_and(|key| self.configuration.holder_of(key).is_some())
                 {

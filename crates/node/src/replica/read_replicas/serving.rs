@@ -60,6 +60,8 @@ pub(in crate::replica) struct ReadReplicas {
 #[derive(Debug)]
 struct HeldPoll {
     poll: ReadReplicaPoll,
+    /// The read replica's version of the service.
+    version: u32,
     key: SenderKey,
     since: Duration,
 }
@@ -92,6 +94,7 @@ impl ReadReplicas {
         &mut self,
         now: Duration,
         from: Address,
+        version: u32,
         poll: ReadReplicaPoll,
     ) -> Option<DropReason> {
         let Address { socket: from, key, .. } = from;
@@ -100,7 +103,7 @@ impl ReadReplicas {
         }
 
         self.recent.get_or_insert_default().1 = now;
-        self.held.insert(from, HeldPoll { poll, key, since: now });
+        self.held.insert(from, HeldPoll { poll, version, key, since: now });
 
         if self.seen.insert(from, now).is_none() {
             self.seen.retain(|_, at| now < *at + RECENT_KEPT_FOR);
@@ -142,21 +145,23 @@ impl ReadReplicas {
         }
 
         let Some((recent, _)) = &self.recent else { return };
-        let mut encoded = Vec::<(ReadReplicaPoll, Vec<u8>)>::new();
+        let mut encoded = Vec::<((ReadReplicaPoll, u32), Vec<u8>)>::new();
         let mut sent_bytes = 0;
         while sent_bytes < SENT_BYTES_MAX
             && encoded.iter().map(|(_, bytes)| bytes.len()).sum::<usize>() < ENCODED_BYTES_MAX
-            && let Some((to, HeldPoll { poll, .. })) =
+            && let Some((to, HeldPoll { poll, version, .. })) =
                 self.due.pop_front().and_then(|address| self.held.remove_entry(&address))
         {
-            if encoded.iter().all(|(encoded_poll, _)| *encoded_poll != poll) {
+            let request = (poll, version);
+            if encoded.iter().all(|(answered, _)| *answered != request) {
                 let answer =
-                    Packet::ReadReplicaAnswer(answer_to(&poll, recent, &cx.machine).into());
-                encoded.extend(cx.outbox.encode(&answer).map(|bytes| (poll.clone(), bytes)));
+                    Packet::ReadReplicaAnswer(answer_to(&request.0, recent, &cx.machine).into());
+                encoded.extend(
+                    cx.outbox.encode(&answer, version).map(|bytes| (request.clone(), bytes)),
+                );
             }
 
-            if let Some((_, bytes)) = encoded.iter().find(|(encoded_poll, _)| *encoded_poll == poll)
-            {
+            if let Some((_, bytes)) = encoded.iter().find(|(answered, _)| *answered == request) {
                 sent_bytes += bytes.len();
                 cx.outbox.queue_bytes(to.into(), "read replica answer", bytes.clone());
             }

@@ -1,43 +1,31 @@
 //! Brings the parts of the host up to date after a peer's snapshot has replaced the replica's state.
 //! `installer/mod.rs` downloads the snapshot and makes it durable.
 
-use super::installer::SnapshotProgress;
 use crate::replica::{Host, HostError, role::Role};
 
 impl Host {
     /// Advances the installation of a downloaded snapshot, if there is one.
     pub(crate) fn install_snapshot(&mut self) -> Result<(), HostError> {
-        let progress = self.installer.install(&mut self.cx)?;
-        self.on_snapshot_progress(progress);
-        Ok(())
-    }
+        let Some(timers) = self.installer.install(&mut self.cx)? else { return Ok(()) };
 
-    pub(crate) fn on_snapshot_progress(&mut self, progress: SnapshotProgress) {
         let now = self.cx.now;
-        match progress {
-            SnapshotProgress::Pending => {}
-            SnapshotProgress::Unreadable(peer, error) => {
-                self.peers.on_unreadable(now, peer, &error)
-            }
-            SnapshotProgress::Installed { timers } => {
-                if let Role::ReadReplica(read_replica) = &mut self.role {
-                    read_replica.following.on_installed(now);
-                }
-                if self.audits.divergence().is_some() {
-                    self.audits.on_repair(now);
-                }
-
-                self.damage = None;
-                self.lifecycle.on_snapshot_installed();
-                self.adopt_configuration(/* is_from_snapshot */ true);
-                self.subscribers
-                    .on_state_replaced(self.cx.machine.node().rules(), self.cx.machine.durable());
-                self.update_issuer();
-
-                self.timers.cancel_all();
-                self.timers.start_due(now, timers);
-            }
+        if let Role::ReadReplica(read_replica) = &mut self.role {
+            read_replica.following.on_installed(now);
         }
+        if self.audits.divergence().is_some() {
+            self.audits.on_repair(now);
+        }
+
+        self.damage = None;
+        self.lifecycle.on_snapshot_installed();
+        self.adopt_configuration(/* is_from_snapshot */ true);
+        self.subscribers
+            .on_state_replaced(self.cx.machine.node().rules(), self.cx.machine.durable());
+        self.update_issuer();
+
+        self.timers.cancel_all();
+        self.timers.start_due(now, timers);
+        Ok(())
     }
 
     /// Updates the *issuer* of future replies and watch cursors from the stored state. It consists of the

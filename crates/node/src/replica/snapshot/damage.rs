@@ -78,7 +78,7 @@ impl Host {
 
         machine.restart(summary);
         outbox.messages_mut().clear();
-        self.installer.give_up(*now);
+        self.installer.give_up(&self.cx);
         self.timers.cancel_all();
         self.lifecycle.on_data_lost();
         self.adopt_configuration(/* is_from_snapshot */ false);
@@ -96,6 +96,10 @@ impl Host {
 
         if self.damage.is_none() {
             self.snapshots.on_intact();
+            if self.installer.problem().is_some() && self.role.is_member() && !self.needs_snapshot()
+            {
+                self.installer.on_up_to_date();
+            }
         } else if self.role.is_member() {
             let now = self.cx.now;
             let node = self.cx.machine.node();

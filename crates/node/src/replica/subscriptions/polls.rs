@@ -19,8 +19,8 @@ use crate::{
     },
     transport::{Address, SenderKey},
     wire::{
-        Codec, Cursor, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll, PollError,
-        PollResult, Reader,
+        Codec, Cursor, DecodeError, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll,
+        PollError, PollResult, Reader,
     },
 };
 use chinwag_proto::{
@@ -29,6 +29,7 @@ use chinwag_proto::{
     service::{Keys, ServicePanic, ServiceTypes},
     storage::encoding,
 };
+use chinwag_service::dynamic::erased::EarlierVersion;
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
@@ -61,6 +62,8 @@ struct HeldPoll {
     id: RequestId,
     address: Address,
     query: ErasedQuery,
+    /// The subscriber's types of the service.
+    types: ServiceTypes,
     deadline: Duration,
 }
 
@@ -137,18 +140,7 @@ impl Polls {
             return Err(Refusal::Restored);
         }
 
-        // The versions must be equal, because a service can convert answers to an earlier version, but not
-        // the operations in a notification.
-        let types = ServiceTypes { version: codec.service.version, fingerprint: codec.types };
-        if poll.types.version != types.version || !poll.types.fits(types) {
-            return Err(Refusal::OtherVersion { client: poll.types, replica: types });
-        }
-
-        let mut reader = Reader::new(&poll.query, codec.membership, codec.service);
-        reader.limit_nesting();
-        let (Ok(query), Ok(())) = (reader.query(), reader.end()) else {
-            return Err(Refusal::Encoding);
-        };
+        let query = read_query(poll, codec)?;
 
         let client = poll.id.client;
         let address = envelope.from;
@@ -173,7 +165,7 @@ impl Polls {
         *self.held_by_key.entry(key).or_default() += 1;
 
         let prefix = Prefix::from_query(&query, panics);
-        let held = HeldPoll { id: poll.id, address, query, deadline };
+        let held = HeldPoll { id: poll.id, address, query, types: poll.types, deadline };
         self.held.enqueue(client, held, poll.start(), prefix);
         Ok(())
     }
@@ -199,7 +191,6 @@ impl Polls {
 
         self.wake_expired(now, builder.feed.reached());
         self.held.end_pauses(now, builder.feed.reached());
-        let limit = builder.codec.answer_bytes_max() - REPLY_OVERHEAD;
         let result = if is_isolated { PollResult::ServedInIsolation } else { PollResult::Served };
 
         while self.held.has_queued() && !builder.must_pause() {
@@ -223,6 +214,9 @@ impl Polls {
                     }
                 };
 
+                let encode = |notification: &Notification| {
+                    encode_for(held.types, &builder.codec, result, notification)
+                };
                 let reply = match due {
                     Due::Wait if now < held.deadline => return Some(WaitState::Ahead),
                     Due::Nothing(point) if may_hold => {
@@ -231,10 +225,8 @@ impl Polls {
                     }
                     // This replica is behind the subscriber, which turns to another one if it gets no reply.
                     Due::Wait => None,
-                    Due::Nothing(point) => {
-                        Some(encode(result, &builder.progress(&point).notification, limit))
-                    }
-                    Due::Notify(built, _) => Some(encode(result, &built.notification, limit)),
+                    Due::Nothing(point) => Some(encode(&builder.progress(&point).notification)),
+                    Due::Notify(built, _) => Some(encode(&built.notification)),
                     Due::Failed(reason) => {
                         tracing::debug!(id = %held.id, ?reason, "refused a held poll");
                         Some(encode_error(PollError::Refused(reason)))
@@ -273,6 +265,44 @@ impl Polls {
             self.held.wake(client, reached);
         }
     }
+}
+
+/// Decodes the query of a poll, and migrates it if the subscriber has an earlier version of the service.
+fn read_query(poll: &Poll, codec: &Codec) -> Result<ErasedQuery, Refusal> {
+    let own = codec.named_types();
+    let is_changed = poll.types.version == own.version && !poll.types.fits(own);
+
+    let mut reader = Reader::new(&poll.query, codec.membership, codec.service);
+    reader.set_types(poll.types, is_changed);
+    reader.limit_nesting();
+    match (reader.query(), reader.end()) {
+        (Ok(query), Ok(())) => Ok(query),
+        (Err(DecodeError::ServiceVersion), _) => {
+            Err(Refusal::OtherVersion { client: poll.types, replica: own })
+        }
+        (Err(_), _) | (_, Err(_)) => Err(Refusal::Encoding),
+    }
+}
+
+/// Encodes a notification for a subscriber with these types of the service.
+fn encode_for(
+    subscriber: ServiceTypes,
+    codec: &Codec,
+    result: PollResult,
+    notification: &Notification,
+) -> Vec<u8> {
+    let limit = codec.answer_bytes_max() - REPLY_OVERHEAD;
+    let earlier = match EarlierVersion::find(codec.service, subscriber.version) {
+        Some(earlier) if earlier.vtable() != codec.service => earlier,
+        // A subscriber with a compatible version reads our types, unless it meets a variant that it lacks.
+        Some(_) | None => return encode(result, notification, limit),
+    };
+
+    let Some(migrated) = notification.for_earlier_version(&earlier) else {
+        let reason = Refusal::OtherVersion { client: subscriber, replica: codec.named_types() };
+        return encode_error(PollError::Refused(reason));
+    };
+    earlier.vtable().scope(|| encode(result, &migrated, limit))
 }
 
 /// Encodes a notification, without its updates if it would be too long.

@@ -237,7 +237,7 @@ fn watch_of_an_earlier_version_gets_no_operations() {
 }
 
 #[test]
-fn old_gateway_migrates_requests_but_refuses_watches() {
+fn old_gateway_serves_requests_and_watches() {
     let mut cluster = till::<2>();
     let old = cluster.add_gateway::<Till<1>>(&open_to_all());
 
@@ -246,5 +246,21 @@ fn old_gateway_migrates_requests_but_refuses_watches() {
 
     assert_eq!(result(&cluster.ask(old, "POST query", &[], "0")), json!([200, "1", 5]));
     assert_eq!(result(&post(&cluster, 0, "query", "2", 0)), json!([200, "2", 500]));
-    assert_eq!(next_event(&mut watch)["code"], "other_version");
+    assert_eq!(next_event(&mut watch)["answer"], 5);
+}
+
+#[test]
+fn retry_at_a_compatible_version_is_applied_once() {
+    let mut cluster = till::<1>();
+    let token = cluster.ask(0, "GET session", &[], "").session;
+    let headers = [("Idempotency-Key", "sale"), ("Chinwag-Session", &token)];
+    let first = cluster.ask(0, "POST update", &headers, "5");
+
+    cluster.stop(0);
+    cluster.restart::<Till<3>>(0);
+    let new = cluster.add_gateway::<Till<3>>(&open_to_all());
+    let again = cluster.ask(new, "POST update", &headers, "5");
+
+    assert_eq!((again.status, again.body), (200, first.body));
+    assert_eq!(result(&post(&cluster, new, "query", "3", 0)), json!([200, "3", 5]));
 }

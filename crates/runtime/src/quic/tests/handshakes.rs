@@ -13,7 +13,7 @@ use crate::{
 };
 use chinwag_node::{
     transport::{KeyRole, Transport},
-    wire::{LinkError, WIRE_VERSION, WIRE_VERSIONS},
+    wire::{LinkError, WIRE_VERSION},
 };
 use quinn::{
     ClientConfig, ConnectionError, Endpoint, ServerConfig, crypto::rustls::QuicClientConfig,
@@ -152,7 +152,7 @@ fn replica_tells_its_version_to_other_versions() {
     let mut replica = replica(keys.replica_key());
     // The names are spelled out, because all versions must agree on them.
     let newer_client = format!("chinwag/{}", WIRE_VERSION + 1);
-    let older_peer = format!("chinwag-peer/{}", WIRE_VERSIONS.start() - 1);
+    let older_peer = format!("chinwag-peer/{}", WIRE_VERSION - 1);
     let protocols = [newer_client, older_peer].map(String::into_bytes);
 
     let refused = protocols.map(|name| call(&replica, &keys, Some(Arc::clone(&member)), name));

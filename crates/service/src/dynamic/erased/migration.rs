@@ -100,9 +100,11 @@ impl EarlierVersion {
         })
     }
 
-    /// Migrates an answer to the earlier version. Returns `None` if that version has no such answer.
+    /// Migrates an answer to the earlier version. Returns `None` if that version has no such answer, or if
+    /// the migration panics.
     pub fn migrate_answer(&self, answer: ErasedAnswer) -> Option<ErasedAnswer> {
-        self.steps.iter().rev().try_fold(answer, |new, step| (step.answer)(new))
+        let migrate = || self.steps.iter().rev().try_fold(answer, |new, step| (step.answer)(new));
+        catch_panic("migrate_answer", migrate).ok()?
     }
 
     /// Decodes and migrates an operation, and returns it with the remaining bytes.

@@ -1,8 +1,9 @@
-//! Downloads a member's snapshot chunk by chunk into a temporary file, and starts over if it is invalid or
-//! the sender times out. `replica/snapshot/sender.rs` is the sending side.
+//! Downloads a member's snapshot chunk by chunk into a temporary file. `replica/snapshot/sender.rs` is the
+//! sending side, and `pause.rs` decides when to try again after a failure.
 //!
 //! `wire/chunks.rs` chooses the size of each chunk, and has the timeouts.
 
+use super::pause::Failure;
 use crate::{
     protocol::DurableState,
     replica::{HostError, HostParts},
@@ -10,62 +11,46 @@ use crate::{
         Disk, ReadAt, SnapshotReader, StorageError, disk::io_error,
         file_storage::SNAPSHOT_DOWNLOAD, migration::recover_rows,
     },
-    wire::{Chunk, ChunkRequest, IncomingSnapshot, StateError},
+    wire::{Chunk, ChunkRequest, IncomingSnapshot},
 };
-use chinwag_proto::causal::ReplicaId;
 use std::{mem, sync::Arc, time::Duration};
 
-/// How long to wait after an invalid snapshot before the next member is asked.
-const PAUSE_AFTER_FAILURE: Duration = Duration::from_millis(100);
-
-/// The state of the transfer.
+/// One attempt to fetch a snapshot from one source.
 #[derive(Debug)]
 pub(super) struct Download {
-    /// The round-robin counter that selects the member to ask.
-    turn: usize,
-    /// The earliest time to ask the next member after an invalid snapshot.
-    from: Duration,
-    /// A number that tells this process from earlier ones.
-    process: u64,
-    /// The number of failed attempts.
-    attempts: u64,
     chunks: IncomingSnapshot,
     reader: SnapshotReader,
     /// The received bytes, if the storage offers no disk for temporary files.
     in_memory: Vec<u8>,
 }
 
+/// The state of a download after a chunk.
+pub(super) enum Downloaded {
+    Partly,
+    Whole(Box<DurableState>),
+    Failed(Failure),
+}
+
 impl Download {
-    pub fn new(now: Duration, process: u64) -> Self {
+    /// Begins a download. `number` must differ from those of all earlier ones, also of earlier processes.
+    pub fn new(number: u64) -> Self {
         Self {
-            turn: 0,
-            from: now,
-            process,
-            attempts: 0,
-            chunks: IncomingSnapshot::new(process, 0),
+            chunks: IncomingSnapshot::new(number, 0),
             reader: SnapshotReader::default(),
             in_memory: Vec::new(),
         }
     }
 
     pub fn deadline(&self) -> Duration {
-        self.chunks.next_request_at().max(self.from)
+        self.chunks.next_request_at()
     }
 
-    /// Returns the request for the next chunk, if one is due. Restarts the download after a timeout.
-    pub fn next_request(&mut self, now: Duration, members: &[ReplicaId]) -> Option<ChunkRequest> {
-        if now < self.from || members.is_empty() {
-            return None;
-        }
+    /// Returns the request for the next chunk, if one is due. Fails if the source has been silent too long.
+    pub fn next_request(&mut self, now: Duration) -> Result<Option<ChunkRequest>, Failure> {
         if self.chunks.has_timed_out(now) {
-            self.restart(now);
+            return Err(Failure::Interrupted);
         }
-        self.chunks.next_request(now)
-    }
-
-    /// Returns the member from which to download. `members` must not be empty.
-    fn source(&self, members: &[ReplicaId]) -> ReplicaId {
-        members[self.turn % members.len()]
+        Ok(self.chunks.next_request(now))
     }
 
     /// Returns the request that lets the sender free the snapshot.
@@ -73,37 +58,17 @@ impl Download {
         self.chunks.release_request()
     }
 
-    /// Returns whether the first attempt has failed.
-    pub fn has_failed(&self) -> bool {
-        self.attempts > 0
-    }
-
-    /// Begins again after a pause, with the next member.
-    pub fn fail(&mut self, now: Duration) {
-        self.restart(now + PAUSE_AFTER_FAILURE);
-    }
-
-    /// Stores a chunk. After the last one, returns the decoded state, or the reason why this program cannot
-    /// decode it. Until then, and after a failed attempt, returns `None`.
-    ///
-    /// The outer error means that the local disk has failed.
-    pub fn on_chunk(
-        &mut self,
-        from: ReplicaId,
-        members: &[ReplicaId],
-        chunk: &Chunk,
-        cx: &mut HostParts,
-    ) -> Result<Option<Result<DurableState, StateError>>, HostError> {
+    /// Stores a chunk, and decodes the snapshot after the last one. An error means that the local disk has
+    /// failed.
+    pub fn on_chunk(&mut self, chunk: &Chunk, cx: &mut HostParts) -> Result<Downloaded, HostError> {
         let service = cx.machine.service();
         let HostParts { now, ref mut journal, .. } = *cx;
 
-        let is_asked = !members.is_empty() && from == self.source(members);
-        if !is_asked || !self.chunks.accept_chunk(now, chunk) {
-            return Ok(None);
+        if !self.chunks.accept_chunk(now, chunk) {
+            return Ok(Downloaded::Partly);
         }
         if chunk.bytes.is_empty() || self.reader.push(&chunk.bytes).is_err() {
-            self.fail(now);
-            return Ok(None);
+            return Ok(Downloaded::Failed(Failure::Interrupted));
         }
 
         let downloaded = self.store(chunk, journal.storage_mut().scratch()).and_then(|file| {
@@ -112,19 +77,18 @@ impl Download {
                 mem::take(&mut self.reader).into_rows(file, 0, SNAPSHOT_DOWNLOAD.into());
             recover_rows(service, &types, rows).map(Some)
         });
-
         journal.set_disk_full(matches!(downloaded, Err(StorageError::NoSpace { .. })));
-        if downloaded.is_err() {
-            // Another member may have a version that this program can read.
-            self.fail(now);
-        }
 
-        match downloaded {
-            Ok(replica) => Ok(replica.map(Ok)),
-            Err(StorageError::NoSpace { .. } | StorageError::Unreadable(_)) => Ok(None),
-            Err(StorageError::State(error)) => Ok(Some(Err(error))),
-            Err(error) => Err(error.into()),
-        }
+        Ok(match downloaded {
+            Ok(None) => Downloaded::Partly,
+            Ok(Some(replica)) => Downloaded::Whole(Box::new(replica)),
+            Err(StorageError::NoSpace { .. }) => Downloaded::Failed(Failure::no_space()),
+            Err(StorageError::Unreadable(_)) => {
+                Downloaded::Failed(Failure::useless("its copy on this disk is damaged"))
+            }
+            Err(StorageError::State(error)) => Downloaded::Failed(Failure::useless(error)),
+            Err(error) => return Err(error.into()),
+        })
     }
 
     /// Stores the bytes of a chunk. After the last chunk, returns a handle for reading the whole snapshot.
@@ -155,16 +119,6 @@ impl Download {
         }
         result.map_err(io_error("write it", &disk.path(SNAPSHOT_DOWNLOAD)))
     }
-
-    fn restart(&mut self, at: Duration) {
-        tracing::debug!(attempt = self.attempts, "abandoned an attempt to download a snapshot");
-        self.turn += 1;
-        self.attempts += 1;
-        self.from = at;
-        self.chunks = IncomingSnapshot::new(self.process, self.attempts);
-        self.reader = SnapshotReader::default();
-        self.in_memory.clear();
-    }
 }
 
 #[cfg(test)]
@@ -177,18 +131,17 @@ mod tests {
     };
     use chinwag_proto::{
         Sender,
-        causal::{ClientId, RequestId, Serial},
+        causal::{ClientId, ReplicaId, RequestId, Serial},
         membership::Membership,
         node::ReplicaNode,
     };
     use chinwag_service::demos::OrSet;
 
-    const MEMBERS: [ReplicaId; 2] = [ReplicaId(1), ReplicaId(2)];
     const CLUSTER: Membership = Membership::new(3);
 
     /// A replica with this number of updates, whose log needs several chunks.
     fn replica(updates: u64) -> DurableState {
-        let node = ReplicaNode::new(MEMBERS[0], CLUSTER);
+        let node = ReplicaNode::new(ReplicaId(1), CLUSTER);
         let mut state =
             node.start(empty_replica(COUNTER, CLUSTER.replicas.into()), &mut Default::default());
 
@@ -210,53 +163,49 @@ mod tests {
             .unwrap()
     }
 
-    /// Runs a download to its end. Two members answer every request, each from its own encoded snapshot.
-    fn downloaded(snapshots: [&[u8]; 2]) -> Result<DurableState, StateError> {
-        let mut download = Download::new(Duration::ZERO, 7);
+    /// Runs a download to its end. The source answers every request twice.
+    fn downloaded(snapshot: &[u8]) -> Result<DurableState, Failure> {
+        let mut download = Download::new(7);
         let mut parts = Parts::new(&config());
 
-        for now in (0..100).map(|step| PAUSE_AFTER_FAILURE * step) {
-            parts.now = now;
-            let Some(request) = download.next_request(now, &MEMBERS) else {
-                continue;
-            };
+        loop {
+            let request = download.next_request(parts.now)?.unwrap();
+            let rest = snapshot.iter().skip(request.offset.try_into().unwrap());
+            let bytes = rest.take(request.length as usize).copied().collect();
+            let chunk = Chunk { bytes, ..Chunk::gone(request) };
 
-            for (from, encoded) in MEMBERS.into_iter().zip(snapshots).rev() {
-                let rest = encoded.iter().skip(request.offset.try_into().unwrap());
-                let bytes = rest.take(request.length as usize).copied().collect();
-                let chunk = Chunk { bytes, ..Chunk::gone(request) };
-                if let Some(downloaded) =
-                    download.on_chunk(from, &MEMBERS, &chunk, &mut parts).unwrap()
-                {
-                    return downloaded;
+            for _ in 0..2 {
+                match download.on_chunk(&chunk, &mut parts).unwrap() {
+                    Downloaded::Partly => {}
+                    Downloaded::Whole(replica) => return Ok(*replica),
+                    Downloaded::Failed(failure) => return Err(failure),
                 }
             }
         }
-        panic!("no snapshot was complete");
     }
 
     #[test]
-    fn only_the_requested_member_may_send_the_snapshot() {
-        let snapshots = [encoded(replica(1_000)), encoded(replica(1))];
-
-        assert!(downloaded([&snapshots[0], &snapshots[1]]).unwrap() == replica(1_000));
+    fn duplicate_chunks_are_ignored() {
+        assert!(downloaded(&encoded(replica(1_000))).unwrap() == replica(1_000));
     }
 
     #[test]
-    fn snapshot_with_other_types_is_refused() {
+    fn snapshot_with_other_types_is_useless() {
         let other = encoded(empty_replica(ServiceVTable::for_service::<OrSet>(), 3));
 
-        assert!(matches!(downloaded([&other, &other]), Err(StateError::ChangedTypes { .. })));
+        let failure = downloaded(&other).err();
+
+        assert!(matches!(failure, Some(Failure::Useless(cause)) if cause.contains("other types")));
     }
 
     #[test]
-    fn next_member_is_asked_after_a_corrupt_snapshot() {
+    fn corrupt_or_short_snapshot_interrupts_the_download() {
         let whole = encoded(replica(300));
         let mut altered = whole.clone();
         altered[5_000] ^= 2;
 
         for broken in [&altered, &whole[..5_000]] {
-            assert!(downloaded([broken, &encoded(replica(2))]).unwrap() == replica(2));
+            assert_eq!(downloaded(broken).err(), Some(Failure::Interrupted));
         }
     }
 

@@ -11,6 +11,7 @@
 //! The chunk sizes and the timeouts of the transfer are in `wire/chunks.rs`.
 
 mod download;
+mod pause;
 
 use crate::{
     protocol::DurableState,
@@ -20,7 +21,7 @@ use crate::{
         state_machine::StateMachine,
     },
     storage::recovery::catch_interruption,
-    wire::{Chunk, Packet, StateError},
+    wire::{Chunk, Packet, USELESS_SNAPSHOT},
 };
 use chinwag_proto::{
     Timer,
@@ -29,30 +30,23 @@ use chinwag_proto::{
     node::{GOSSIP_LOG_MAX, ReplicaNode},
     service::Interruption,
 };
-use download::Download;
+use download::{Download, Downloaded};
+use pause::{Failure, Pause};
 use std::{mem, time::Duration};
-use tracing::{debug, error, info, warn};
+use tracing::{debug, info, warn};
 
 /// How long a member waits for another peer to supply the records that one peer has trimmed, before it
 /// fetches a snapshot. Four round trips are added.
 const STALL_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long a source is avoided after its snapshot has failed.
-const FAILURE_BACKOFF: Duration = STALL_TIMEOUT.saturating_mul(3);
-
-/// After downloading a snapshot that it cannot use, a damaged member backs off for this multiple of the
-/// download time, to limit the load on its peers.
-const BACKOFF_FACTOR: u32 = 3;
 
 /// The snapshot that a replica needs or receives. There is at most one.
 #[derive(Debug)]
 pub(crate) struct SnapshotInstaller {
     incoming: Option<Box<Incoming>>,
     stalled: Option<Stall>,
-    /// The source of the last snapshot that has failed, and the time until which other sources come first.
-    failed: Option<(ReplicaId, Duration)>,
-    /// The additional backoff of a damaged member after a complete snapshot that it could not use.
-    backoff: Duration,
+    pause: Pause,
+    /// Why the last complete snapshot was useless, while the replica still needs one.
+    problem: Option<String>,
     /// The panics of the service while records were applied to earlier snapshots. They are remembered so that
     /// the next attempt does not run into them again.
     failures: Vec<Interruption>,
@@ -71,17 +65,6 @@ pub(crate) enum SnapshotReason {
     Damaged,
 }
 
-/// The effect of a chunk, or of a step of the installation.
-pub(crate) enum SnapshotProgress {
-    Pending,
-    /// The snapshot of this member is complete, but this program cannot read it.
-    Unreadable(ReplicaId, StateError),
-    /// The snapshot is durable and has replaced the state. These timers replace all others.
-    Installed {
-        timers: Vec<Timer>,
-    },
-}
-
 #[derive(Debug)]
 struct Incoming {
     reason: SnapshotReason,
@@ -98,6 +81,8 @@ enum Stage {
     Received(DurableState),
     /// The checkpoint of the snapshot is being written.
     Installing(DurableState),
+    /// The snapshot for a read replica has failed, which has yet to turn to its next source.
+    Failed,
 }
 
 /// The wait of a member for records that a peer has trimmed.
@@ -115,8 +100,8 @@ impl SnapshotInstaller {
         Self {
             incoming: None,
             stalled: None,
-            failed: None,
-            backoff: Duration::ZERO,
+            pause: Pause::default(),
+            problem: None,
             failures: Vec::new(),
             next_download: u64::from(process_id) << 32,
         }
@@ -146,35 +131,51 @@ impl SnapshotInstaller {
         })
     }
 
-    /// Returns when the next request for a chunk is due.
-    pub fn deadline(&self) -> Option<Duration> {
-        let incoming = self.incoming.as_ref()?;
-        (!incoming.is_installing()).then(|| incoming.download.deadline())
+    /// Returns why this replica could not use its last snapshot, for its status.
+    pub fn problem(&self) -> Option<&str> {
+        self.problem.as_deref()
     }
 
-    /// Begins to fetch a snapshot.
-    pub fn begin(&mut self, now: Duration, source: ReplicaId, reason: SnapshotReason) {
+    /// Returns when the next request for a chunk, or the next stage, is due.
+    pub fn deadline(&self) -> Option<Duration> {
+        let incoming = self.incoming.as_ref()?;
+        match incoming.stage {
+            Stage::Receiving => Some(incoming.download.deadline()),
+            Stage::Received(_) | Stage::Failed => Some(Duration::ZERO),
+            Stage::Installing(_) => None,
+        }
+    }
+
+    /// Begins to fetch a snapshot, unless the pause after a failure still lasts. Returns whether it has
+    /// begun.
+    pub fn begin(&mut self, now: Duration, source: ReplicaId, reason: SnapshotReason) -> bool {
         debug_assert!(!self.is_active(), "two snapshots would be fetched at once");
+        if !self.pause.is_over(now, source) {
+            return false;
+        }
 
         debug!(peer = ?source, ?reason, "began to fetch a snapshot");
         self.next_download += 1;
-        let download = Download::new(now, self.next_download);
         self.incoming = Some(Box::new(Incoming {
             reason,
             source,
             began_at: now,
-            download,
+            download: Download::new(self.next_download),
             stage: Stage::Receiving,
         }));
+        true
     }
 
-    /// Notes that a read replica now follows `source`. Drops the snapshot, unless it is already being
-    /// installed.
-    pub fn change_source(&mut self, source: ReplicaId) {
-        match &mut self.incoming {
-            Some(incoming) if incoming.is_installing() => incoming.source = source,
-            _ => self.incoming = None,
+    /// Drops the snapshot, unless it is already being installed.
+    pub fn cancel(&mut self) {
+        if !self.is_installing() {
+            self.end();
         }
+    }
+
+    /// Stops reporting the last useless snapshot, because the replica needs none any more.
+    pub fn on_up_to_date(&mut self) {
+        self.problem = None;
     }
 
     /// Handles the last fragment of gossip from `peer`, whose replica timestamp is `peer_ts`. Begins to fetch
@@ -209,86 +210,82 @@ impl SnapshotInstaller {
         // Our records that the snapshot lacks must be replayed in memory, so wait until gossip has delivered
         // most of them to the peer.
         let has_handed_over = replica.count_beyond(peer_ts) <= GOSSIP_LOG_MAX as u64;
-        let has_failed = self.failed.is_some_and(|(source, until)| source == peer && now < until);
 
-        if is_stalled && has_handed_over && !has_failed {
+        if is_stalled && has_handed_over && self.begin(now, peer, SnapshotReason::Trimmed) {
             info!(
                 "{:?}: fetches a snapshot from {}, which has trimmed updates that it lacks",
                 machine.name(),
                 machine.name_of(peer)
             );
-            self.begin(now, peer, SnapshotReason::Trimmed);
         }
     }
 
-    /// Begins to fetch a snapshot for a damaged member. After a failure, it backs off and then tries the next
-    /// of `peers`.
+    /// Begins to fetch a snapshot for a damaged member. After a failure, it tries the next of `peers`.
     pub fn on_damage(&mut self, now: Duration, peers: &[ReplicaId]) {
-        if self.is_active() || self.failed.is_some_and(|(_, until)| now < until + self.backoff) {
+        if self.is_active() {
             return;
         }
 
-        self.backoff = Duration::ZERO;
-        let next = peers.iter().find(|peer| self.failed.is_none_or(|(last, _)| **peer > last));
+        let next = peers.iter().find(|peer| Some(**peer) > self.pause.failed_source());
         if let Some(source) = next.or(peers.first()) {
             self.begin(now, *source, SnapshotReason::Damaged);
         }
     }
 
-    /// Returns the request for the next chunk, if it is due.
-    pub fn next_request(&mut self, now: Duration) -> Option<Packet> {
+    /// Returns the request for the next chunk, if it is due. Abandons a transfer whose source is silent.
+    pub fn next_request(&mut self, cx: &HostParts) -> Option<Packet> {
         let incoming = self.incoming.as_mut().filter(|incoming| incoming.is_receiving())?;
-        let request = incoming.download.next_request(now, &[incoming.source])?;
-        Some(Packet::SnapshotRequest(request))
-    }
-
-    /// Returns whether the source has failed to deliver a snapshot that can be installed.
-    pub fn has_failed(&self) -> bool {
-        self.incoming.as_ref().is_some_and(|incoming| {
-            incoming.download.has_failed() && !matches!(incoming.stage, Stage::Received(_))
-        })
-    }
-
-    /// At a member, queues the request for the next chunk if it is due, or abandons a transfer that has
-    /// failed.
-    pub fn ask_peer(&mut self, now: Duration, outbox: &mut Outbox) {
-        let Some(source) = self.incoming.as_ref().map(|incoming| incoming.source) else { return };
-        let request = self.next_request(now);
-        if self.has_failed() {
-            warn!(
-                "the snapshot transfer has failed. Check that its source runs and is intact, and that the \
-                 disk here has room for twice its data. If all members stay damaged, use `chinwag salvage`"
-            );
-            self.give_up(now);
-        } else if let Some(request) = request {
-            outbox.queue_packet(source, request);
+        match incoming.download.next_request(cx.now) {
+            Ok(request) => request.map(Packet::SnapshotRequest),
+            Err(failure) => {
+                self.fail(cx, failure);
+                None
+            }
         }
     }
 
-    /// Handles a chunk. After the last one, `send_to_source` gets the request that frees the snapshot, and a
-    /// read replica begins the checkpoint.
+    /// Returns whether the snapshot for a read replica has failed.
+    pub fn has_failed(&self) -> bool {
+        matches!(self.incoming.as_deref(), Some(Incoming { stage: Stage::Failed, .. }))
+    }
+
+    /// At a member, queues the request for the next chunk if it is due.
+    pub fn ask_peer(&mut self, cx: &mut HostParts) {
+        if let Some(request) = self.next_request(cx)
+            && let Some(incoming) = &self.incoming
+        {
+            cx.outbox.queue_packet(incoming.source, request);
+        }
+    }
+
+    /// Handles a chunk. At the end of the transfer, `send_to_source` gets the request that frees the
+    /// snapshot, and a read replica begins the checkpoint.
     pub fn on_chunk(
         &mut self,
         cx: &mut HostParts,
         from: ReplicaId,
         chunk: &Chunk,
         send_to_source: impl FnOnce(Packet, &mut Outbox),
-    ) -> Result<SnapshotProgress, HostError> {
-        let Some(incoming) = self.incoming.as_mut().filter(|incoming| incoming.is_receiving())
-        else {
-            return Ok(SnapshotProgress::Pending);
-        };
+    ) -> Result<(), HostError> {
+        let Some(incoming) = &mut self.incoming else { return Ok(()) };
+        if !incoming.is_receiving() || from != incoming.source {
+            return Ok(());
+        }
 
         let release = Packet::SnapshotRequest(incoming.download.release_request());
-        let sources = [incoming.source];
-        let Some(result) = incoming.download.on_chunk(from, &sources, chunk, cx)? else {
-            return Ok(SnapshotProgress::Pending);
+        let result = match incoming.download.on_chunk(chunk, cx)? {
+            Downloaded::Partly => return Ok(()),
+            Downloaded::Whole(replica) => Ok(*replica),
+            Downloaded::Failed(failure) => Err(failure),
         };
         send_to_source(release, &mut cx.outbox);
 
         let mut replica = match result {
             Ok(replica) => replica,
-            Err(error) => return Ok(SnapshotProgress::Unreadable(from, error)),
+            Err(failure) => {
+                self.fail(cx, failure);
+                return Ok(());
+            }
         };
 
         // Do not inherit the source's stored audit result, which may be out of date.
@@ -306,34 +303,37 @@ impl SnapshotInstaller {
                 // source's service panicked.
                 let failures = [cx.machine.durable().failures(), &self.failures].concat();
                 if let Err(interruption) = catch_interruption(|| replica.resume(failures))? {
-                    error!("this replica discards the snapshot: {}", interruption.panic);
-                    self.failures.push(interruption);
-                    incoming.download.fail(cx.now);
-                    return Ok(SnapshotProgress::Pending);
+                    self.on_panic(cx, interruption);
+                    return Ok(());
                 }
 
-                incoming.begin_checkpoint(cx, replica)
+                self.begin_checkpoint(cx, replica)
             }
             SnapshotReason::Trimmed | SnapshotReason::Damaged => {
                 incoming.stage = Stage::Received(replica);
-                Ok(SnapshotProgress::Pending)
+                Ok(())
             }
         }
     }
 
     /// Advances the installation by one stage. A snapshot that a member has received is merged with its log,
-    /// and its checkpoint begins. A snapshot whose checkpoint is durable replaces the state.
+    /// and its checkpoint begins. A snapshot whose checkpoint is durable replaces the state, and the result
+    /// then has the timers that replace all others.
     ///
     /// At a member, the journal must have no queued changes.
-    pub fn install(&mut self, cx: &mut HostParts) -> Result<SnapshotProgress, HostError> {
-        let Some(incoming) = &mut self.incoming else { return Ok(SnapshotProgress::Pending) };
+    pub fn install(&mut self, cx: &mut HostParts) -> Result<Option<Vec<Timer>>, HostError> {
+        let Some(incoming) = &mut self.incoming else { return Ok(None) };
         let Incoming { reason, .. } = **incoming;
+
+        if matches!(incoming.stage, Stage::Receiving | Stage::Failed) {
+            return Ok(None);
+        }
 
         let mut end = None;
         if let Stage::Installing(replica) = &mut incoming.stage {
             end = cx.journal.finish_checkpoint(replica, /* wait */ false, &mut cx.observer)?;
             if end.is_none() {
-                return Ok(SnapshotProgress::Pending);
+                return Ok(None);
             }
         }
 
@@ -343,9 +343,11 @@ impl SnapshotInstaller {
                 let replica_ts = cx.machine.durable().replica_ts();
                 info!("this replica has installed the snapshot, with timestamp {replica_ts:?}");
                 self.end();
-                return Ok(SnapshotProgress::Installed { timers });
+                self.pause = Pause::default();
+                self.problem = None;
+                return Ok(Some(timers));
             }
-            (_, Some(end)) => return Ok(incoming.on_failed_checkpoint(cx, end)),
+            (_, Some(end)) => self.on_failed_checkpoint(cx, end),
             (Stage::Received(mut replica), None) => {
                 let node = cx.machine.node();
                 let own = cx.machine.durable();
@@ -361,37 +363,87 @@ impl SnapshotInstaller {
                             replica.inherit_barrier(node.rules());
                         }
                         Digests::add(&mut replica, &[replay]);
-                        return incoming.begin_checkpoint(cx, replica);
+                        self.begin_checkpoint(cx, replica)?;
                     }
-                    Ok(Err(error)) => return Ok(self.drop_useless(cx, &error)),
-                    Err(interruption) => {
-                        let me = cx.machine.name();
-                        error!("{me:?}: discards the snapshot: {}", interruption.panic);
-                        self.failures.push(interruption);
-                        self.give_up(cx.now);
-                    }
+                    Ok(Err(error)) => self.fail(cx, Failure::useless(error)),
+                    Err(interruption) => self.on_panic(cx, interruption),
                 }
             }
-            (Stage::Receiving | Stage::Installing(_), None) => {}
+            (Stage::Receiving | Stage::Installing(_) | Stage::Failed, None) => {}
         }
-        Ok(SnapshotProgress::Pending)
+        Ok(None)
     }
 
-    /// Drops a complete snapshot that the member cannot use.
-    fn drop_useless(&mut self, cx: &HostParts, reason: &dyn std::fmt::Display) -> SnapshotProgress {
-        warn!("{:?}: discards the snapshot, because {reason}", cx.machine.name());
-        self.backoff = match &self.incoming {
-            Some(incoming) => (cx.now - incoming.began_at) * BACKOFF_FACTOR,
-            None => Duration::ZERO,
+    /// Begins the checkpoint of the complete snapshot.
+    fn begin_checkpoint(
+        &mut self,
+        cx: &mut HostParts,
+        mut replica: DurableState,
+    ) -> Result<(), HostError> {
+        cx.journal.finish_checkpoint(cx.machine.durable_mut(), true, &mut cx.observer)?;
+        if let Some(end) = cx.journal.begin_checkpoint_from_snapshot(&mut replica)? {
+            self.on_failed_checkpoint(cx, end);
+        } else if let Some(incoming) = &mut self.incoming {
+            debug!(peer = ?incoming.source, "began to write the snapshot as a checkpoint");
+            incoming.stage = Stage::Installing(replica);
+        }
+        Ok(())
+    }
+
+    /// Drops a snapshot that could not be made durable.
+    fn on_failed_checkpoint(&mut self, cx: &mut HostParts, end: CheckpointOutcome) {
+        cx.journal.set_disk_full(matches!(end, CheckpointOutcome::NoSpace(_)));
+        let failure = match end {
+            CheckpointOutcome::Unencodable(error) => Failure::useless(error),
+            CheckpointOutcome::NoSpace(_) => Failure::no_space(),
+            CheckpointOutcome::Durable => Failure::Interrupted,
         };
-        self.give_up(cx.now);
-        SnapshotProgress::Pending
+        self.fail(cx, failure);
     }
 
-    /// Drops the snapshot. Its checkpoint must not be running.
-    pub fn give_up(&mut self, now: Duration) {
-        self.failed =
-            self.incoming.as_ref().map(|incoming| (incoming.source, now + FAILURE_BACKOFF));
+    /// Drops a snapshot that a panic of the service has left in an unknown state.
+    fn on_panic(&mut self, cx: &HostParts, interruption: Interruption) {
+        self.fail(cx, Failure::useless(&interruption.panic));
+        self.failures.push(interruption);
+    }
+
+    /// Ends the attempt, says why, and begins the pause before the next one.
+    fn fail(&mut self, cx: &HostParts, failure: Failure) {
+        let Some(incoming) = &mut self.incoming else { return };
+        let took = cx.now - incoming.began_at;
+        let seconds = self.pause.begin(cx.now, incoming.source, took, &failure).as_secs();
+
+        let me = cx.machine.name();
+        let source = cx.machine.name_of(incoming.source);
+        match failure {
+            Failure::Useless(cause) => {
+                let problem = format!("{USELESS_SNAPSHOT} {source}: {cause}");
+                warn!("{me:?}: {problem}. It tries again in {seconds} s");
+                self.problem = Some(problem);
+            }
+            Failure::Interrupted if incoming.reason == SnapshotReason::Damaged => warn!(
+                "{me:?}: the snapshot transfer has failed. Check that {source} runs and is intact. If all \
+                 members stay damaged, use `chinwag salvage`"
+            ),
+            Failure::Interrupted => {
+                warn!(
+                    "{me:?}: the snapshot transfer has failed. Check that {source} runs and is intact"
+                );
+            }
+        }
+
+        // A read replica must also drop the records that it has kept for this snapshot.
+        if incoming.reason == SnapshotReason::ReadReplica {
+            incoming.stage = Stage::Failed;
+        } else {
+            self.end();
+        }
+    }
+
+    /// Drops the snapshot, because the replica has found its own data damaged. The checkpoint of the snapshot
+    /// must not be running.
+    pub fn give_up(&mut self, cx: &HostParts) {
+        self.fail(cx, Failure::useless("the data on this disk are damaged"));
         self.end();
     }
 
@@ -410,38 +462,6 @@ impl Incoming {
     fn is_installing(&self) -> bool {
         matches!(self.stage, Stage::Installing(_))
     }
-
-    /// Begins the checkpoint of the complete snapshot.
-    fn begin_checkpoint(
-        &mut self,
-        cx: &mut HostParts,
-        mut replica: DurableState,
-    ) -> Result<SnapshotProgress, HostError> {
-        cx.journal.finish_checkpoint(cx.machine.durable_mut(), true, &mut cx.observer)?;
-        if let Some(end) = cx.journal.begin_checkpoint_from_snapshot(&mut replica)? {
-            return Ok(self.on_failed_checkpoint(cx, end));
-        }
-
-        debug!(peer = ?self.source, "began to write the snapshot as a checkpoint");
-        self.stage = Stage::Installing(replica);
-        Ok(SnapshotProgress::Pending)
-    }
-
-    /// Marks the download as failed, because the snapshot could not be made durable.
-    fn on_failed_checkpoint(
-        &mut self,
-        cx: &mut HostParts,
-        end: CheckpointOutcome,
-    ) -> SnapshotProgress {
-        self.download.fail(cx.now);
-        cx.journal.set_disk_full(matches!(end, CheckpointOutcome::NoSpace(_)));
-        match end {
-            CheckpointOutcome::Unencodable(error) => {
-                SnapshotProgress::Unreadable(self.source, error)
-            }
-            CheckpointOutcome::Durable | CheckpointOutcome::NoSpace(_) => SnapshotProgress::Pending,
-        }
-    }
 }
 
 #[cfg(test)]
@@ -453,7 +473,8 @@ mod tests {
     /// majority's.
     #[test]
     fn other_source_comes_first_after_a_failed_snapshot() {
-        let machine = Parts::new(&config()).machine;
+        let parts = Parts::new(&config());
+        let machine = &parts.machine;
         let peer_ts = MEMBERS.zero().with(PEER, 5);
         let sender = machine.durable().member_epoch();
         let report = ConfigurationReport {
@@ -466,9 +487,9 @@ mod tests {
         let mut installer = SnapshotInstaller::new(0);
         installer.begin(Duration::ZERO, PEER, SnapshotReason::Trimmed);
 
-        installer.give_up(Duration::ZERO);
+        installer.fail(&parts, Failure::Interrupted);
         for (now, peer) in [(Duration::ZERO, PEER), (STALL_TIMEOUT, PEER), (STALL_TIMEOUT, other)] {
-            installer.on_gossip(now, Duration::ZERO, peer, &peer_ts, &report, &machine);
+            installer.on_gossip(now, Duration::ZERO, peer, &peer_ts, &report, machine);
         }
 
         assert_eq!(installer.incoming.map(|incoming| incoming.source), Some(other));
