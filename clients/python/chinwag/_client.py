@@ -176,8 +176,7 @@ class AsyncClient(AsyncWrites):
             for item in page["items"]:
                 yield decode_item(item)
 
-            # A server of an earlier release sends no `next`, and then only an empty page is the end.
-            selection["after"] = page.get("next", page["items"][-1]["key"] if page["items"] else None)
+            selection["after"] = page["next"]
             if selection["after"] is None:
                 return
             session.check()

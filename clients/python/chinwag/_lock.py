@@ -248,9 +248,9 @@ class AsyncLock(AsyncWrites):
         wrong.
 
         The right token is the position of the update that joined the queue. The reply to a renewal normally
-        names it in its outcome, but a gateway omits the outcome while the replicas have a later version of
-        the store. The renewal's own position must not be used, because it exceeds the fencing tokens of the
-        waiters behind this one.
+        names it in its outcome, but a gateway omits the outcome while the replicas have an incompatible
+        version of the store. The renewal's own position must not be used, because it exceeds the fencing
+        tokens of the waiters behind this one.
         """
         sent_at = monotonic()
         try:

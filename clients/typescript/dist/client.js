@@ -92,8 +92,7 @@ export class Client {
             session.throwIfLost();
             const page = await this.#ask({ scan: { prefix, after } }, options);
             yield* page.answer.items.map(decodeItem);
-            // A server of an earlier release sends no `next`, and then only an empty page is the end.
-            after = page.next === undefined ? (page.answer.items.at(-1)?.key ?? null) : page.next;
+            after = page.next ?? null;
         } while (after !== null);
     }
     /** Yields the key and the values of each item of `scan`. */

@@ -144,9 +144,7 @@ export class Client {
       session.throwIfLost();
       const page: QueryResult<ItemsAnswer> = await this.#ask({ scan: { prefix, after } }, options);
       yield* page.answer.items.map(decodeItem);
-
-      // A server of an earlier release sends no `next`, and then only an empty page is the end.
-      after = page.next === undefined ? (page.answer.items.at(-1)?.key ?? null) : page.next;
+      after = page.next ?? null;
     } while (after !== null);
   }
 

@@ -237,9 +237,9 @@ export class Lease implements Lock {
    * Verifies a fencing token that was taken from an update's position, and leaves the queue if it is wrong.
    *
    * The right token is the position of the update that joined the queue. The reply to a renewal normally
-   * names it in its outcome, but a gateway omits the outcome while the replicas have a later version of
-   * the store. The renewal's own position must not be used, because it exceeds the fencing tokens of the
-   * waiters behind this one.
+   * names it in its outcome, but a gateway omits the outcome while the replicas have an incompatible
+   * version of the store. The renewal's own position must not be used, because it exceeds the fencing
+   * tokens of the waiters behind this one.
    */
   async #confirmFence(options: CallOptions): Promise<boolean> {
     const sentAt = now();
