@@ -3,7 +3,10 @@
 # Then tests the backends for Django and Express, and the example under faults.
 # Installs Python and Node.js if they are absent, on Debian.
 #
-#   clients/test.sh [--write]      --write only formats clients/typescript, and compiles it into its dist/
+#   clients/test.sh                runs all of this
+#   clients/test.sh --write        only compiles clients/typescript into its dist/
+#   clients/test.sh --released DIR takes the tests and the examples from the copy of an earlier commit in DIR.
+#                                  Its scenarios use its own clients, and the others use the present ones
 #
 # CHINWAG and DRIVER name the program and its example `driver`, if this script is not to build them.
 set -euo pipefail
@@ -11,6 +14,10 @@ cd "$(dirname "$0")"
 export PYTHONDONTWRITEBYTECODE=1
 ../scripts/install.sh npm=nodejs,npm openssl=openssl python3=python3
 python3 -c 'import ensurepip' 2>/dev/null || ../scripts/install.sh ensurepip=python3-venv
+
+released=
+[[ ${1:-} != --released ]] || released=$2
+tests=${released:-$(dirname "$PWD")}
 
 work=$(mktemp -d)
 concurrent= cluster= shop= sites=
@@ -26,10 +33,9 @@ trap end EXIT
 mkdir "$work/js"
 cat >"$work/js/package.json" <<<'{"private": true, "type": "module"}'
 npm install --prefix "$work/js" --silent --no-audit --no-fund --save-exact typescript@5.9.3 \
-  @biomejs/biome@2.6.12 @types/node@20.19.43 express@5.3.0 express-session@1.19.0 @types/express@5.0.6 \
+  @types/node@20.19.43 express@5.3.0 express-session@1.19.0 @types/express@5.0.6 \
   @types/express-session@1.19.0 compression@1.8.2 @types/compression@1.8.1 undici@7.30.4
 tsc=$work/js/node_modules/.bin/tsc
-(cd typescript && "$work/js/node_modules/.bin/biome" check --error-on-warnings "$@")
 
 # The compiled client is in the repository, so that it works from a clone without an install script.
 types=$work/js/node_modules/@types,$work/js/node_modules
@@ -50,14 +56,16 @@ fi
 django=django==5.2.20
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check './python[async]' "$django" gunicorn \
-  gevent==26.9.0 ruff==0.17.8 mypy==2.5.0 django-stubs==6.1.4
+  gevent==26.9.0 mypy==2.5.0 django-stubs==6.1.4
 npm install --prefix "$work/js" --silent --no-audit --no-fund --install-links ./typescript
 # The driver imports the client by its path, and would otherwise find no undici.
-NODE_PATH=$work/js/node_modules "$work/venv/bin/python" scenarios.py "$CHINWAG" "$DRIVER"
+NODE_PATH=$work/js/node_modules "$work/venv/bin/python" "$tests/clients/scenarios.py" "$CHINWAG" "$DRIVER"
 
 # This test spends much of its time waiting, so it runs beside the remaining ones.
-"$work/venv/bin/python" sites.py "$CHINWAG" &
-sites=$!
+if [[ -z $released ]]; then
+  "$work/venv/bin/python" sites.py "$CHINWAG" &
+  sites=$!
+fi
 
 mkfifo "$work/started"
 "$CHINWAG" cluster --service kv --dir "$work/cluster" --watch --json >"$work/started" 2>"$work/log" &
@@ -70,25 +78,26 @@ print(*(replica["api"][:-3] for replica in json.load(sys.stdin)["replicas"]))' <
 mkdir "$work/book"
 ln -s "$PWD" "$work/book/clients"
 echo '{}' >"$work/book/package.json" # Otherwise npm looks for a project in the directories above.
-console=$(sed -n '/^```console/,/^```$/p' ../docs/use/python-and-javascript.md)
+console=$(sed -n '/^```console/,/^```$/p' "$tests/docs/use/python-and-javascript.md")
 commands=$(sed -En "s|http://localhost:808.|$url|g; s/^[\$>] ?//p" <<<"$console")
 (cd "$work/book" && bash -ec "$commands") | diff -u <(grep -Ev '^([$>]|```|\.\.\.$)' <<<"$console") -
 
 # Prints the example in the README of a client, with the address of this cluster.
 example() {
-  sed -n '/^```[a-z]/,/^```$/p' "$1/README.md" | sed "/^\`\`\`/d; s|http://localhost:8080|$url|"
+  sed -n '/^```[a-z]/,/^```$/p' "$tests/clients/$1/README.md" | sed "/^\`\`\`/d; s|http://localhost:8080|$url|"
 }
 
 # The copies find the installed packages, and not the sources beside the originals.
-cp python/test.py python/test_concurrency.py python/test_django.py "$work/"
+cp "$tests"/clients/python/test{,_concurrency,_django}.py "$work/"
 example python >"$work/example.py"
-for callers in threads gevent asyncio; do
-  "$work/venv/bin/python" "$work/test_concurrency.py" "$url" "$callers" &
-  concurrent+=" $!"
-done
-"$work/venv/bin/ruff" check --no-cache .
-"$work/venv/bin/ruff" format --no-cache --check .
-(cd python && "$work/venv/bin/mypy" --strict --cache-dir "$work/mypy" chinwag test.py "$work/example.py")
+# This test looks at the inside of its own client, which any release may change.
+if [[ -z $released ]]; then
+  for callers in threads gevent asyncio; do
+    "$work/venv/bin/python" "$work/test_concurrency.py" "$url" "$callers" &
+    concurrent+=" $!"
+  done
+fi
+(cd python && "$work/venv/bin/mypy" --strict --cache-dir "$work/mypy" chinwag "$work/test.py" "$work/example.py")
 "$work/venv/bin/python" "$work/test.py" "$url"
 "$work/venv/bin/python" "$work/example.py" | grep complete
 for process in $concurrent; do
@@ -96,7 +105,7 @@ for process in $concurrent; do
 done
 concurrent=
 
-cp typescript/test*.ts "$work/js/"
+cp "$tests"/clients/typescript/test*.ts "$work/js/"
 example typescript >"$work/js/example.js"
 (cd "$work/js" && "$tsc" --strict --target es2022 --module nodenext --types node test*.ts)
 node "$work/js/test-connections.js" &
@@ -115,9 +124,9 @@ wait "$concurrent"
 concurrent=
 
 # Starts the example as the book does, and compares the output apart from the ports.
-console=$(sed -n '/^```console/,/^```$/p' ../docs/use/web.md)
+console=$(sed -n '/^```console/,/^```$/p' "$tests/docs/use/web.md")
 mkfifo "$work/shop"
-(cd .. && CHINWAG=$CHINWAG exec $(sed -n 's/^\$ //p' <<<"$console")) >"$work/shop" &
+(cd "$tests" && CHINWAG=$CHINWAG exec $(sed -n 's/^\$ //p' <<<"$console")) >"$work/shop" &
 shop=$!
 printed=$(sed '/Ctrl-C/q' "$work/shop")
 diff -u <(sed -E '/^(\$|```)/d; s/:[0-9]+//' <<<"$console") <(sed -E 's/:[0-9]+//' <<<"$printed")
@@ -126,6 +135,8 @@ print(urllib.request.urlopen(sys.argv[1] + "prices").read().decode())' \
   "$(sed -n 's/^Site 2: //p' <<<"$printed")" | grep 'at site 2'
 kill "$shop" && wait "$shop"
 shop=
+
+[[ -z $released ]] || exit 0
 
 # Last, because it changes and deletes any key.
 ./schemathesis.sh "$url"

@@ -16,7 +16,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [reference, product, models, lints, conformance, simulation, proofs, deep-models, clients, book]
+        part: [reference, product, models, lints, conformance, simulation, proofs, deep-models, clients, upgrade, book]
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -25,6 +25,9 @@ jobs:
       options: --init --privileged
     steps:
       - uses: actions/checkout@v4
+        with:
+          # The part `upgrade` builds the released commit.
+          fetch-depth: 0
       # Debian's Node.js is too old for the JavaScript client.
       - uses: actions/setup-node@v4
         with:

@@ -6,7 +6,7 @@
 
 A machine is a network namespace with its own /etc, /var and /run. The config file and the commands come from the
 page, and `systemctl.py` stands in for systemd. Without root, this runs in a user namespace, which has only one user,
-so the permissions of files are then not tested.
+so the permissions of files are then not tested. BOOK can name another copy of the repository, whose pages to follow.
 """
 
 import os
@@ -25,7 +25,8 @@ import pages as book
 from run import PROGRAMS, ROOT, agrees
 
 PAGE = "docs/operate/deployment.md"
-TEXT = Path(ROOT, PAGE).read_text()
+BOOK = os.environ.get("BOOK", ROOT)
+TEXT = Path(BOOK, PAGE).read_text()
 CONFIG, READ_REPLICAS = re.findall(r"```toml\n(.*?)```", TEXT, re.S)
 BACKUPS_PAGE = "docs/operate/backups.md"
 INIT = next(command.text for command in book.parse(PAGE, TEXT, sys.exit) if "chinwag init" in command.text)
@@ -104,7 +105,7 @@ class Machine:
 
 def follow(machines, heading, page=PAGE):
     """Runs the commands between a heading and the next one. A machine finishes a block before the next begins it."""
-    text = Path(ROOT, page).read_text()
+    text = Path(BOOK, page).read_text()
     before, _, rest = text.partition(f"# {heading}\n")
     first = before.count("\n")
     last = first + rest.split("\n##")[0].count("\n") + 2
@@ -246,7 +247,7 @@ def doctor_reports_a_cut_off_read_replica(machines):
 def scheduled_backup_prints_only_failures(machines):
     desk = machines["desk"]
     follow(machines, "Schedule backups", BACKUPS_PAGE)
-    *variables, entry = re.search(r"```crontab\n(.*?)```", Path(ROOT, BACKUPS_PAGE).read_text(), re.S)[1].splitlines()
+    *variables, entry = re.search(r"```crontab\n(.*?)```", Path(BOOK, BACKUPS_PAGE).read_text(), re.S)[1].splitlines()
     # Like cron, skip the five fields of the time, and end the command at a percent sign without a backslash.
     command = re.split(r"(?<!\\)%", entry.split(maxsplit=5)[5])[0].replace("\\%", "%")
     job = shlex.join(["env", "-i", "PATH=/usr/bin:/bin", *variables, "sh", "-c", command])
@@ -335,6 +336,7 @@ if __name__ == "__main__":
     else:
         unshare = ["unshare", "--kill-child", "--mount-proc", "-rnmpf" if os.getuid() else "-nmpf"]
         with tempfile.TemporaryDirectory(dir="/tmp") as home:
-            env = {"HOME": home, "PATH": f"{home}/bin:/usr/sbin:/usr/bin", "CARGO_TARGET_DIR": os.path.dirname(PROGRAMS)}
+            env = {"HOME": home, "PATH": f"{home}/bin:/usr/sbin:/usr/bin", "CARGO_TARGET_DIR": os.path.dirname(PROGRAMS),
+                   "BOOK": BOOK}
             again = [sys.executable, "-B", os.path.abspath(__file__), str(os.getuid()), *map(os.path.abspath, sys.argv[1:])]
             sys.exit(subprocess.run([*unshare, *again], cwd=home, env=env).returncode)

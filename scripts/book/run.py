@@ -95,7 +95,7 @@ def scratch(name, root):
     return directory
 
 
-def run_page(page, commands, complain, root=ROOT):
+def run_page(page, commands, complain, root=ROOT, agrees=agrees):
     """Runs the commands of a page, and returns the output of those that fail their check."""
     directory = scratch(page.replace("/", "-").removesuffix(".md"), root)
     inherited = {k: v for k, v in os.environ.items() if not k.startswith(("CHINWAG_", "COLUMNS", "RUST_LOG"))}
@@ -115,7 +115,7 @@ def run_page(page, commands, complain, root=ROOT):
             os.killpg(shell.pid, signal.SIGKILL)
         except ProcessLookupError:
             pass
-    printed = [judge(directory, number, commands, said, complain) for number in range(len(commands))]
+    printed = [judge(directory, number, commands, said, complain, agrees) for number in range(len(commands))]
     shutil.rmtree(directory, ignore_errors=True)
     return printed
 
@@ -125,7 +125,7 @@ def read(directory, name):
     return open(path, errors="replace").read() if os.path.exists(path) else None
 
 
-def judge(directory, number, commands, said, complain):
+def judge(directory, number, commands, said, complain, agrees):
     command = commands[number]
     status, output = (read(directory, f"{number}.{kind}") for kind in ("status", "out"))
     printed = (output or "").splitlines()

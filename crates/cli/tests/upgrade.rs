@@ -1,11 +1,12 @@
 //! Tests a rolling upgrade of the to-do list in `examples/`, while clients keep writing.
 
 use crate::common::processes::{Process, wait_until};
-use chinwag_node::config::Config;
+use chinwag_node::config::{Config, ReplicaConfig};
 use std::{
     collections::BTreeSet,
-    fs::File,
-    path::Path,
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     sync::{
         Mutex,
@@ -47,11 +48,46 @@ fn shown(name: &str, directory: &Path, at: usize) -> BTreeSet<String> {
 
 /// Sends a request as an HTTP client of version 1, and returns the JSON of a successful response.
 fn post(directory: &Path, at: usize, path: &str, body: &str) -> Option<serde_json::Value> {
-    let config = Config::read(directory.join(format!("rm{at}.toml"))).unwrap();
-    let url = format!("http://{}/v1/{path}", config.replica?.api_address()?);
+    let url = format!("http://{}/v1/{path}", settings(directory, at).api_address()?);
     let mut response = ureq::post(url).header("Chinwag-Service-Version", "1").send(body).ok()?;
     assert_eq!(response.headers()["Chinwag-Service-Version"], "1");
     serde_json::from_slice(&response.body_mut().read_to_vec().ok()?).ok()
+}
+
+fn settings(directory: &Path, at: usize) -> ReplicaConfig {
+    Config::read(directory.join(format!("rm{at}.toml"))).unwrap().replica.unwrap()
+}
+
+/// Waits for a replica with the command that the book prints.
+fn wait_as_printed(directory: &Path, at: usize) {
+    let page = include_str!("../../../docs/operate/deployment.md");
+    let (_, section) = page.split_once("\n## Upgrades").unwrap();
+    let line = section.lines().find(|line| line.starts_with("$ until ")).unwrap();
+    let line = line[2..].replace("localhost:9464", &settings(directory, at).http_listen.unwrap());
+
+    let mut shell = Command::new("sh");
+    assert!(Process::spawn(shell.args(["-c", &line]).stdout(Stdio::null())).wait().success());
+}
+
+/// Returns the number of records in the log of each replica that answers.
+fn log_lengths(directory: &Path) -> impl Iterator<Item = u64> {
+    let output = run("todo", directory, &["status", "--json"]).stdout;
+    let lines = serde_json::Deserializer::from_reader(io::Cursor::new(output));
+    lines
+        .into_iter::<serde_json::Value>()
+        .filter_map(|line| line.unwrap()["status"]["log"].as_u64())
+}
+
+/// Makes the directories of a cluster of version 1, which keeps only a short backlog.
+fn create(parent: &Path, options: &[&str]) -> PathBuf {
+    let path = parent.join("cluster");
+    let mut cluster = program("todo_v1");
+    cluster.args(["cluster", "--json", "--replicas", &REPLICAS.to_string(), "--dir"]).arg(&path);
+    let cluster = Process::spawn(cluster.args(options).stdout(Stdio::null()).stderr(Stdio::null()));
+    wait_until("the cluster is made", || is_well(&path));
+    assert!(run("todo_v1", &path, &["set", "backlog_records_max", "20"]).status.success());
+    assert!(cluster.terminate().success());
+    path
 }
 
 fn is_well(directory: &Path) -> bool {
@@ -61,13 +97,7 @@ fn is_well(directory: &Path) -> bool {
 #[test]
 fn rolling_upgrade_works_while_clients_write() {
     let directory = tempfile::tempdir().unwrap();
-    let path = directory.path().join("cluster");
-    let mut cluster = program("todo_v1");
-    let replicas = REPLICAS.to_string();
-    cluster.args(["cluster", "--json", "--replicas", &replicas, "--dir"]).arg(&path);
-    let cluster = Process::spawn(cluster.stdout(Stdio::null()).stderr(Stdio::null()));
-    wait_until("the cluster is made", || is_well(&path));
-    assert!(cluster.terminate().success());
+    let path = create(directory.path(), &[]);
 
     let start = |id| serve("todo_v1", &path, id);
     let mut running: Vec<_> = (0..REPLICAS).map(start).map(Some).collect();
@@ -99,6 +129,7 @@ fn rolling_upgrade_works_while_clients_write() {
             let before = acknowledged.lock().unwrap().len();
             assert!(replica.take().unwrap().terminate().success());
             *replica = Some(serve("todo", &path, id));
+            wait_as_printed(&path, id);
             wait_until("clients of version 1 go on", || {
                 acknowledged.lock().unwrap().len() > before + 4
             });
@@ -119,8 +150,46 @@ fn rolling_upgrade_works_while_clients_write() {
         let answer = post(&path, id, "query", "null").unwrap()["answer"].to_string();
         assert!(acknowledged.iter().all(|text| answer.contains(text)), "{answer}");
     }
-    let log = std::fs::read_to_string(path.join("log")).unwrap();
+    let log = fs::read_to_string(path.join("log")).unwrap();
     assert_eq!(log.matches("migrated its data from todo 1 to 2").count(), REPLICAS, "{log}");
+}
+
+#[test]
+fn offline_replicas_need_only_their_own_upgrade() {
+    const MEMBER: usize = REPLICAS - 1;
+    const READ_REPLICA: usize = REPLICAS;
+    let directory = tempfile::tempdir().unwrap();
+    let path = create(directory.path(), &["--read-replicas", "1"]);
+    let add =
+        |at, text: &str| post(&path, at, "update", &format!("{{\"Add\":\"{text}\"}}")).is_some();
+    let log = || fs::read_to_string(path.join("log")).unwrap();
+
+    let member = serve("todo_v1", &path, MEMBER);
+    wait_until("the member serves alone", || add(MEMBER, "offline"));
+    assert!(member.terminate().success());
+    let _upgraded = [0, 1].map(|id| serve("todo", &path, id));
+    let mut written = 0;
+    wait_until("the others have trimmed their logs", || {
+        written += (0..20).filter(|_| add(0, "online")).count();
+        written > 200 && log_lengths(&path).filter(|length| *length < 100).count() == 2
+    });
+
+    let old = [MEMBER, READ_REPLICA].map(|id| serve("todo_v1", &path, id));
+    wait_until("both back off", || log().matches("version 2. It tries again in 12 s").count() == 2);
+    let report = String::from_utf8(run("todo", &path, &["doctor"]).stdout).unwrap();
+    assert_eq!(log().matches("It tries again in 6 s").count(), 2);
+    assert_eq!(report.matches("it cannot use the snapshot of").count(), 2, "{report}");
+    assert!(!report.contains("salvage") && !log().contains("salvage"), "{report}");
+
+    drop(old);
+    let _all_upgraded = [MEMBER, READ_REPLICA].map(|id| serve("todo", &path, id));
+    wait_as_printed(&path, MEMBER);
+    wait_until("all is well", || is_well(&path));
+    for id in 0..=READ_REPLICA {
+        wait_until("both sides are shown", || {
+            shown("todo", &path, id) == ["offline".into(), "online".into()].into()
+        });
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! Runs the program on the files of each release, and on files that claim to come from a later one.
 //!
-//! A release has one archive for each service. It holds the files of a cluster with one member: config file,
-//! keys, data directory, backup and session, and the answer that the release gave to a query.
+//! A folder of samples has one archive for each service. It holds the files of a cluster with one member:
+//! config file, keys, data directory, backup and session, and the answer that the release gave to a query.
 
 use super::RELEASES;
 use crate::common::processes::{Cluster, text, toml_of, wait_until};
@@ -82,8 +82,8 @@ fn backups_of_all_releases_are_restored() {
 }
 
 #[test]
-fn directories_of_the_previous_release_are_served() {
-    for release in RELEASES.iter().take(2) {
+fn directories_of_all_releases_are_served() {
+    for release in RELEASES.iter() {
         for sample in SAMPLES {
             let mut cluster = sample.unpack(release);
 
@@ -250,7 +250,7 @@ fn newer_backup_and_session_are_refused_untouched() {
     }
 }
 
-/// Writes the archives of this program into the folder of a release.
+/// Writes the archives of this program into a new folder of samples.
 pub fn write(release: &Path) {
     for sample in SAMPLES {
         let mut cluster = (sample.cluster)(1).with_keys();

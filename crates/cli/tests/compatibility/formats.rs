@@ -14,7 +14,7 @@ use chinwag_node::{
     },
     wire::{
         Claim, Description, Header, Notification, Packet, PollResult, ReadReplicaAnswer, Schema,
-        SessionToken, TokenTime, WIRE_VERSION, WIRE_VERSIONS, WatchCursor,
+        SessionToken, TokenTime, WIRE_VERSION, WatchCursor,
     },
 };
 use chinwag_proto::{
@@ -37,42 +37,70 @@ use chinwag_service::{
     store::{ReadContext, Store},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, fs, path::Path, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 const REMEDY: &str = "see docs/contributing.md#changes-to-a-format";
 
 #[test]
 fn no_format_changes_without_its_number() {
     for (name, current) in listings() {
-        let mut paths: Vec<_> = RELEASES.iter().map(|release| release.join(&name)).collect();
-        paths.retain(|path| path.exists());
-        assert!(!paths.is_empty(), "no release has {name}: {REMEDY}");
+        let stored: Vec<_> = stored_listings(&name, &RELEASES).collect();
+        let Some((path, newest)) = stored.first() else { panic!("{name} is missing: {REMEDY}") };
 
-        for path in paths {
-            let stored = fs::read_to_string(&path).unwrap();
-            // The empty text after the last line reveals a listing that is only longer.
-            for (stored, current) in stored.split('\n').zip(current.split('\n')) {
-                assert_eq!(stored, current, "{} has changed: {REMEDY}", path.display());
-            }
+        // The empty text after the last line reveals a listing that is only longer.
+        for (newest, current) in newest.split('\n').zip(current.split('\n')) {
+            assert_eq!(newest, current, "{} has changed: {REMEDY}", path.display());
+        }
+        for (path, earlier) in &stored {
+            let lost = lost_line(&name, earlier, &current);
+            assert_eq!(lost, None, "{} needs a new number: {REMEDY}", path.display());
         }
     }
 }
 
 #[test]
-fn program_speaks_the_previous_wire_format() {
-    for release in RELEASES.iter().take(2) {
-        let mut listings =
-            WIRE_VERSIONS.map(|version| release.join(format!("wire-{version}.types")));
+fn further_listing_may_change_only_toml_files() {
+    let earlier = "header: struct format\nidentity: format = 18\npacket: struct id\n";
+    let lost = |name, from, to| lost_line(name, earlier, &earlier.replace(from, to)).is_some();
 
-        assert!(listings.any(|path| path.exists()), "{}: {REMEDY}", release.display());
+    assert!(!lost("backup-1.types", "struct format", "struct format, note"));
+    assert!(!lost("disk-1.bytes", "18", "18\\nnote = 1"));
+    assert!(!lost("wire-1.bytes", "id\n", "id\nanother message: \\x01\n"));
+    assert!(lost("wire-1.types", "struct format", "struct format, note"));
+    assert!(lost("backup-1.types", "struct id", "struct id, note"));
+}
+
+/// Writes into a new folder each listing that differs from its newest one in the `earlier` folders.
+pub fn write(folder: &Path, earlier: &[PathBuf]) {
+    for (name, text) in listings() {
+        if stored_listings(&name, earlier).next().is_none_or(|(_, newest)| newest != text) {
+            fs::write(folder.join(name), text).unwrap();
+        }
     }
 }
 
-/// Writes the listings of this program into the folder of a release.
-pub fn write(release: &Path) {
-    for (name, text) in listings() {
-        fs::write(release.join(name), text).unwrap();
-    }
+/// Returns the path and the text of the listing with this name in each folder that has one.
+fn stored_listings(name: &str, folders: &[PathBuf]) -> impl Iterator<Item = (PathBuf, String)> {
+    let paths = folders.iter().map(move |folder| folder.join(name)).filter(|path| path.exists());
+    paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap()))
+}
+
+/// Returns a line of an earlier listing that no longer holds.
+///
+/// The header of a backup and the identity of a directory do not count. They are TOML, where a field can be
+/// optional, and `scripts/upgrade.py` tests that the released program still reads them.
+fn lost_line<'a>(name: &str, earlier: &'a str, current: &str) -> Option<&'a str> {
+    let is_toml = |line: &str| {
+        (name.starts_with("backup-") && line.starts_with("header: "))
+            || (name.starts_with("disk-") && line.starts_with("identity: "))
+    };
+    let current: BTreeSet<_> = current.lines().collect();
+    earlier.lines().find(|line| !is_toml(line) && !current.contains(line))
 }
 
 /// Returns the name and the text of each listing.

@@ -1,0 +1,168 @@
+"""Tests the promises of docs/reference/compatibility.md against the commit that `.ci/released.toml` names.
+
+    scripts/released.py [STEP...]      the steps are samples, rust, cluster, pages, machines and clients
+
+It builds that commit once, in target/released. `released_pages.py` and `released_rust.py` have two steps.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+import time
+import tomllib
+import traceback
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import released_pages
+import released_rust
+
+ROOT = Path(__file__).resolve().parents[1]
+TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target")).resolve()
+PROGRAM = TARGET / "debug/chinwag"
+
+RELEASE = tomllib.loads((ROOT / ".ci/released.toml").read_text())
+COMMIT = RELEASE["commit"]
+SAMPLES = "crates/cli/tests/compatibility/releases"
+
+#: The programs of the released commit, and the list of its Rust items.
+BUILD = TARGET / "released" / COMMIT
+#: The files of the released commit, after the upgrade steps.
+SOURCES = TARGET / "released/sources"
+
+
+def run(*command: str | Path, **variables: str | Path) -> None:
+    """Runs a command, and prints its output only if it fails."""
+    done = subprocess.run(
+        command,
+        cwd=ROOT,
+        env={**os.environ, **variables},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+    assert done.returncode == 0, f"$ {' '.join(map(str, command))}\n{done.stdout}"
+
+
+def extract(directory: Path) -> None:
+    """Replaces a directory by the files of the released commit."""
+    shutil.rmtree(directory, ignore_errors=True)
+    directory.mkdir(parents=True)
+    archive = subprocess.run(["git", "archive", COMMIT], cwd=ROOT, stdout=subprocess.PIPE)
+    if archive.returncode:
+        sys.exit(f"This clone lacks the released commit {COMMIT}. Run `git fetch --unshallow`.")
+    subprocess.run(["tar", "-x"], cwd=directory, input=archive.stdout, check=True)
+
+
+def build() -> None:
+    """Builds the released commit, unless an earlier run has done so."""
+    if BUILD.exists():
+        return
+
+    # Cargo would take the crates of both commits for the same if they shared a target directory.
+    shutil.rmtree(BUILD.parent, ignore_errors=True)
+    work = BUILD.with_name("work")
+    extract(work)
+    selection = (
+        "-p chinwag-cli -p chinwag --features chinwag/http,chinwag/testing --lib --bins --example driver"
+    )
+    libraries = released_rust.Libraries(work, work / "target", selection.split())
+
+    # Only a complete build gets the name that later runs look for.
+    result = work / "result"
+    result.mkdir()
+    shutil.copy(work / "target/debug/chinwag", result)
+    shutil.copy(work / "target/debug/examples/driver", result)
+    (result / released_rust.ITEMS).write_text(released_rust.items_of_the_book(libraries))
+    result.rename(BUILD)
+    shutil.rmtree(work)
+
+
+def follow_upgrade_steps() -> None:
+    """Makes the edits of the intended breaks, each of which must name a step of the changelog."""
+    extract(SOURCES)
+    shutil.copy(BUILD / released_rust.ITEMS, SOURCES)
+    section = (ROOT / "CHANGELOG.md").read_text().partition("### Upgrade\n")[2].partition("\n#")[0]
+
+    for entry in RELEASE.get("breaks", []):
+        step = " ".join(entry["step"].split())
+        if not step or step not in " ".join(section.split()):
+            sys.exit(f'.ci/released.toml: the section "Upgrade" of CHANGELOG.md lacks the step "{step}"')
+
+        for edit in entry["edits"]:
+            path = SOURCES / edit["file"]
+            text = path.read_text()
+            if edit["old"] not in text:
+                sys.exit(f".ci/released.toml: the released {edit['file']} does not contain {edit['old']!r}")
+            path.write_text(text.replace(edit["old"], edit["new"]))
+
+
+def samples() -> None:
+    """No released sample has changed, and this program reads them all."""
+    compare = ["git", "diff", "--no-renames", "--diff-filter=a", "--name-status", COMMIT, "--", SAMPLES]
+    changed = subprocess.check_output(compare, cwd=ROOT, text=True)
+    assert not changed, f"Undo the changes of these samples, and add further ones instead:\n{changed}"
+
+    run("cargo", "test", "--locked", "--workspace", "--test", "deployed", "compatibility::")
+
+
+def rust() -> None:
+    libraries = released_rust.Libraries(ROOT, TARGET, ["--workspace", "--lib", "--examples"])
+    released_rust.check(SOURCES, libraries)
+
+
+def cluster() -> None:
+    run("scripts/upgrade.py", BUILD / "chinwag", PROGRAM, SOURCES, BUILD / "driver")
+
+
+def pages() -> None:
+    released_pages.check(SOURCES)
+
+
+def machines() -> None:
+    run(sys.executable, "-B", "scripts/book/machines.py", BOOK=SOURCES)
+
+
+def clients() -> None:
+    run("clients/test.sh", "--released", SOURCES, CHINWAG=PROGRAM, DRIVER=BUILD / "driver")
+
+
+def passes(step: Callable[[], None]) -> bool:
+    """Runs a step, and prints its result."""
+    began = time.monotonic()
+    failure = ""
+    try:
+        step()
+    except AssertionError as error:
+        failure = f"\n{error}"
+    except Exception:
+        failure = f"\n{traceback.format_exc()}"
+
+    verdict = "FAILED" if failure else "passed"
+    print(f"{step.__name__:10} {time.monotonic() - began:4.0f} s  {verdict}{failure}", flush=True)
+    return not failure
+
+
+def main(names: list[str]) -> bool:
+    # The clients mostly wait for timeouts, so they run beside the other steps.
+    lanes = [[samples, rust, cluster, pages, machines], [clients]]
+    known = [step.__name__ for lane in lanes for step in lane]
+    if not set(names) <= set(known):
+        sys.exit(__doc__)
+
+    if not passes(build):
+        return False
+    follow_upgrade_steps()
+    run("cargo", "build", "--locked", "--workspace", "--bins", "--examples")
+
+    def results(lane: list[Callable[[], None]]) -> list[bool]:
+        return [passes(step) for step in lane if step.__name__ in (names or known)]
+
+    with ThreadPoolExecutor() as threads:
+        return all(all(lane) for lane in list(threads.map(results, lanes)))
+
+
+if __name__ == "__main__" and not main(sys.argv[1:]):
+    sys.exit("If a break is intended, give its step in CHANGELOG.md, and list it in .ci/released.toml.")
