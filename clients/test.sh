@@ -20,9 +20,9 @@ released=
 tests=${released:-$(dirname "$PWD")}
 
 work=$(mktemp -d)
-concurrent= cluster= shop= sites=
+concurrent= cluster= shop= waiting=
 end() {
-  for process in $concurrent $cluster $shop $sites; do
+  for process in $concurrent $cluster $shop $waiting; do
     { kill "$process" && wait "$process"; } 2>/dev/null || true
   done
   rm -rf "$work"
@@ -58,14 +58,17 @@ python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check './python[async]' "$django" gunicorn \
   gevent==26.9.0 mypy==2.5.0 django-stubs==6.1.4
 npm install --prefix "$work/js" --silent --no-audit --no-fund --install-links ./typescript
-# The driver imports the client by its path, and would otherwise find no undici.
-NODE_PATH=$work/js/node_modules "$work/venv/bin/python" "$tests/clients/scenarios.py" "$CHINWAG" "$DRIVER"
 
-# This test spends much of its time waiting, so it runs beside the remaining ones.
+# These tests spend much of their time waiting, so the last one runs beside the remaining ones. The driver imports the
+# client by its path, and would otherwise find no undici.
+scenarios=(env NODE_PATH="$work/js/node_modules" "$work/venv/bin/python" "$tests/clients/scenarios.py" "$CHINWAG" "$DRIVER")
 if [[ -z $released ]]; then
+  "${scenarios[@]}"
   "$work/venv/bin/python" sites.py "$CHINWAG" &
-  sites=$!
+else
+  "${scenarios[@]}" Python JavaScript Rust &
 fi
+waiting=$!
 
 mkfifo "$work/started"
 "$CHINWAG" cluster --service kv --dir "$work/cluster" --watch --json >"$work/started" 2>"$work/log" &
@@ -136,10 +139,8 @@ print(urllib.request.urlopen(sys.argv[1] + "prices").read().decode())' \
 kill "$shop" && wait "$shop"
 shop=
 
-[[ -z $released ]] || exit 0
-
 # Last, because it changes and deletes any key.
-./schemathesis.sh "$url"
+[[ -n $released ]] || ./schemathesis.sh "$url"
 
-wait "$sites"
-sites=
+wait "$waiting"
+waiting=

@@ -174,14 +174,18 @@ fn offline_replicas_need_only_their_own_upgrade() {
         written > 200 && log_lengths(&path).filter(|length| *length < 100).count() == 2
     });
 
-    let old = [MEMBER, READ_REPLICA].map(|id| serve("todo_v1", &path, id));
-    wait_until("both back off", || log().matches("version 2. It tries again in 12 s").count() == 2);
-    let report = String::from_utf8(run("todo", &path, &["doctor"]).stdout).unwrap();
-    assert_eq!(log().matches("It tries again in 6 s").count(), 2);
-    assert_eq!(report.matches("it cannot use the snapshot of").count(), 2, "{report}");
-    assert!(!report.contains("salvage") && !log().contains("salvage"), "{report}");
+    // Each returns alone, because the read replica would otherwise follow the old member.
+    for id in [READ_REPLICA, MEMBER] {
+        fs::write(path.join("log"), "").unwrap();
+        let _old = serve("todo_v1", &path, id);
+        wait_until("it backs off", || log().contains("version 2. It tries again in 12 s"));
 
-    drop(old);
+        let report = String::from_utf8(run("todo", &path, &["doctor"]).stdout).unwrap();
+        assert_eq!(log().matches("fetches a snapshot").count(), 2, "{}", log());
+        assert!(report.contains("it cannot use the snapshot of"), "{report}");
+        assert!(!report.contains("salvage") && !log().contains("salvage"), "{report}");
+    }
+
     let _all_upgraded = [MEMBER, READ_REPLICA].map(|id| serve("todo", &path, id));
     wait_as_printed(&path, MEMBER);
     wait_until("all is well", || is_well(&path));
