@@ -101,10 +101,18 @@ with mock.patch("chinwag._lock.monotonic", lambda: time.monotonic() + 600):
     raises(LockLost, lock.check)
 raises(LockLost, lock.release)
 
+# `modify` keeps the time to live, unless it gets another one.
+client.put("python/expiring", "a", ttl=600)
+for ttl, kept in [(None, 600), (900, 900), (None, 900)]:
+    client.modify("python/expiring", lambda values: "b", ttl=ttl)
+    assert client.lookup("python/expiring").ttl == kept
+
 
 async def with_asyncio() -> None:
     shared = AsyncClient(sys.argv[1])
     await asyncio.gather(*(shared.modify("python/m", lambda values: "".join(values) + "x") for _ in range(5)))
+    await shared.modify("python/expiring", lambda values: "c")
+    assert (await shared.lookup("python/expiring")).ttl == 900
     async with shared.watch(key="python/m") as watch, shared.lock("python/async", ttl=600) as lock:
         assert [(await anext(watch)).get("values") for _ in range(2)] == [["xxxxx"], None]
         # A cancelled wait loses no event, and leaves no place in the queue.

@@ -60,6 +60,13 @@ const large = "x".repeat(30_000_000);
 await assert.rejects(client.put("js/large", large), { code: "request_too_large", mayTakeEffect: false });
 await assert.rejects(client.getSet("js/sum"), { code: "wrong_type", mayTakeEffect: false });
 
+// `modify` keeps the time to live, unless it gets another one.
+await client.put("js/expiring", "a", { ttlMs: 600_000 });
+await client.modify("js/expiring", () => "b");
+assert.equal((await client.lookup("js/expiring")).ttlMs, 600_000);
+await client.modify("js/expiring", () => "c", { ttlMs: 900_000 });
+assert.equal((await client.lookup("js/expiring")).ttlMs, 900_000);
+
 // Writes that nobody awaits take effect in the order of their calls.
 const numbers = [..."0123456789"];
 await Promise.all([

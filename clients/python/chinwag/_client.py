@@ -236,7 +236,8 @@ class AsyncClient(AsyncWrites):
     async def modify(self, key: str, change: Callable[[list[Any]], V], *, ttl: float | None = None) -> V:
         """Writes and returns `change(values)`, and retries if the key has changed since it was read.
 
-        This needs a quorum. If other clients keep winning the race until the timeout, it raises `Declined`.
+        Without `ttl`, the key keeps its time to live, which restarts. This needs a quorum. If other clients
+        keep winning the race until the timeout, it raises `Declined`.
         """
         session = self._session
         end = monotonic() + session.timeout
@@ -246,9 +247,9 @@ class AsyncClient(AsyncWrites):
             value = change(entry.values)
             session.check()
 
-            version = entry.version or UNSET
+            version, lifetime = entry.version or UNSET, entry.ttl if ttl is None else ttl
             try:
-                await self.put(key, value, ttl=ttl, if_version=version, if_absent=not entry.version)
+                await self.put(key, value, ttl=lifetime, if_version=version, if_absent=not entry.version)
                 return value
             except Declined:
                 if monotonic() >= end:

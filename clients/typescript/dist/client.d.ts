@@ -72,7 +72,7 @@ export declare class Client {
     resolve(key: string, merge: (values: Value[]) => string | Uint8Array | Promise<string | Uint8Array>): Promise<Value | undefined>;
     /**
      * Writes and returns `change(values)`. If the key has changed since it was read, this retries until the
-     * timeout. It needs a quorum.
+     * timeout. Without `ttlMs`, the key keeps its time to live, which restarts. This needs a quorum.
      */
     modify<T extends string | Uint8Array>(key: string, change: (values: Value[]) => T | Promise<T>, options?: ExpiryOptions): Promise<T>;
     /** Adds an integer to a counter. */

@@ -244,7 +244,7 @@ export class Client {
 
   /**
    * Writes and returns `change(values)`. If the key has changed since it was read, this retries until the
-   * timeout. It needs a quorum.
+   * timeout. Without `ttlMs`, the key keeps its time to live, which restarts. This needs a quorum.
    */
   async modify<T extends string | Uint8Array>(
     key: string,
@@ -257,14 +257,14 @@ export class Client {
     let pauseMs = CONFLICT_PAUSE_MS_MIN;
 
     while (true) {
-      const { values, version } = await this.#lookupWhole(key);
+      const { values, version, ttlMs } = await this.#lookupWhole(key);
       const value = await change(values);
       session.throwIfLost();
 
       const condition = version === null ? { ifAbsent: true } : { ifVersion: version };
       const isLastTry = now() >= deadline;
       try {
-        await this.put(key, value, { ...condition, ...options });
+        await this.put(key, value, { ...condition, ...(ttlMs ? { ttlMs } : {}), ...options });
         return value;
       } catch (error) {
         if (isLastTry || !(error instanceof DeclinedError)) throw error;
