@@ -9,6 +9,7 @@ URLs to its replicas 0 and 1.
 import asyncio
 import itertools
 import json
+import multiprocessing
 import subprocess
 import sys
 import time
@@ -120,6 +121,26 @@ def exchange():
         writer = chinwag.Client(source)
         writer.delete("none")
         chinwag.Client(target, session=writer.session).lookup("none")
+
+
+def wait_until(condition):
+    end = time.monotonic() + 60
+    while not condition():
+        assert time.monotonic() < end, "the condition did not become true"
+        time.sleep(0.1)
+
+
+def hit(alias, calls=1):
+    """Counts as django-axes does."""
+    for _ in range(calls):
+        if not caches[alias].add("hits", 1):
+            caches[alias].incr("hits")
+            caches[alias].touch("hits")
+
+
+def hits():
+    exchange()
+    return [caches[alias].get("hits") for alias in ("default", "there")]
 
 
 class SessionTests(SimpleTestCase):
@@ -369,6 +390,7 @@ class SessionTests(SimpleTestCase):
 class CacheTests(SimpleTestCase):
     def setUp(self):
         cache.clear()
+        exchange()
 
     def test_concurrent_increments_count_without_a_quorum(self):
         def hit(alias):
@@ -416,6 +438,116 @@ class CacheTests(SimpleTestCase):
 
         self.assertEqual(cache.get_many(["price", "hits"]), {"price": "new", "hits": 2})
 
+    def test_touches_of_threads_lose_no_increment(self):
+        cache.set("hits", 0)
+        exchange()
+
+        with ThreadPoolExecutor(6) as pool:
+            list(pool.map(hit, ["default", "there"] * 3, [20] * 6))
+
+        self.assertEqual(hits(), [120, 120])
+
+    def test_touches_of_forks_lose_no_increment(self):
+        hit("default", 2)
+        exchange()
+        hit("there")
+
+        with multiprocessing.get_context("fork").Pool(4) as pool:
+            pool.starmap(hit, [("default", 10), ("there", 10)] * 2)
+
+        self.assertEqual(hits(), [43, 43])
+
+    def test_touches_in_a_partition_lose_no_increment(self):
+        hit("default", 3)
+
+        with partition():
+            hit("default", 4)
+            hit("there", 3)
+            asyncio.run(caches["there"].adecr("hits", 20))
+            asyncio.run(caches["there"].atouch("hits"))
+
+        self.assertEqual(hits(), [-10, -10])
+        hit("there")
+        self.assertEqual(hits(), [-9, -9])
+
+    def test_counters_added_in_a_partition_are_merged(self):
+        with partition():
+            for alias in ("default", "there"):
+                caches[alias].add("hits", 0)
+                hit(alias, 4)
+
+        self.assertEqual(hits(), [8, 8])
+
+    def test_reset_keeps_only_concurrent_increments(self):
+        for reset in (lambda: cache.set("hits", 0), lambda: cache.delete("hits") and cache.add("hits", 0)):
+            cache.set("hits", 0)
+            exchange()
+            hit("there", 5)
+
+            with partition():
+                reset()
+                hit("default", 2)
+                caches["there"].incr("hits")
+            with partition():
+                hit("default")
+                hit("there")
+
+            self.assertEqual(hits(), [5, 5])
+
+    def test_increments_last_as_long_as_a_concurrent_touch(self):
+        cache.set_many({"hits": 0, "touched": 0}, 8)
+
+        with partition():
+            for key in ("hits", "touched"):
+                cache.touch(key, 300)
+                caches["there"].incr(key)
+            caches["there"].touch("touched", 8)
+            caches["there"].set("timer", 0, 8)
+        before = [cache.get("hits"), cache.get("touched")]
+        wait_until(lambda: not cache.client.get("django/cache//value/:1:timer"))
+
+        self.assertEqual([before, [cache.get("hits"), cache.get("touched")]], [[1, 1], [1, 1]])
+
+    def test_new_writers_do_not_grow_an_entry(self):
+        def size_after(calls, *, touches):
+            for _ in range(calls):
+                with mock.patch("chinwag.django._cache.process", object):
+                    cache.incr("hits")
+            if touches:
+                cache.touch("hits", None)
+            return len(repr(list(cache.client.entries("django/cache//"))))
+
+        cache.set("hits", 0, None)
+        with mock.patch("chinwag.django._entry.RUNS_MAX", 8):
+            for touches in (False, True):
+                sizes = [size_after(calls, touches=touches) for calls in (10, 40)]
+                self.assertLess(sizes[1], 1.5 * sizes[0])
+            with partition():
+                hit("default", 4)
+                hit("there", 3)
+
+            self.assertEqual(hits(), [107, 107])
+
+    def test_touch_reads_again_after_a_refusal(self):
+        hit("default", 2)
+        outcomes = [chinwag.Error("invalid_operation", "the context is too old"), mock.DEFAULT]
+
+        with mock.patch("chinwag.Client.batch", wraps=cache.client.batch, side_effect=outcomes):
+            self.assertTrue(cache.touch("hits"))
+
+        self.assertEqual(hits(), [2, 2])
+
+    def test_deletion_resets_a_rate_limit(self):
+        for key in ("one", "many"):
+            cache.count(key, 60)
+        exchange()
+
+        results = [caches["there"].delete("one"), caches["there"].delete("one")]
+        caches["there"].delete_many(["many"])
+        exchange()
+
+        self.assertEqual((results, cache.count("one", 60), cache.count("many", 60)), ([True, False], 1, 1))
+
     def test_oversized_value_removes_the_old_one(self):
         for size in (1100_000, 3000_000):
             cache.set("page", "old")
@@ -433,8 +565,8 @@ class CacheTests(SimpleTestCase):
                 results = [finish(method(rows)) for method in methods]
 
             self.assertEqual((results, cache.get_many(rows)), ([[], rows, None], {}))
-            # Each method has three parts, and a write can take two requests.
-            self.assertLessEqual(send.call_count, 3 * (2 + 1 + 2))
+            # The read has three parts and each write five, which can take two requests each.
+            self.assertLessEqual(send.call_count, 5 * 2 + 3 + 5 * 2)
 
     def test_many_large_values_are_split(self):
         pages = {f"page/{number}": bytes(600_000) for number in range(8)}

@@ -1,19 +1,20 @@
 """Django's cache backend. It avoids conditional writes, which need a quorum and wait for other sites.
 
-A cache entry uses up to three keys: its value, a counter of the increments since the value was written, and a
-set of claims. A claim is a random name by which a call of `add` announces itself to concurrent calls.
+A cache entry uses up to four keys: its value, a counter of the increments since the value was written, a map
+of their runs, and a set of claims. `_entry` explains the runs. A claim is a random name by which a call of
+`add` announces itself to concurrent calls.
 
 All keys of a cache begin with its `KEY_PREFIX`, even under a `KEY_FUNCTION`, so that `clear` finds only them.
 """
 
 import functools
 import math
-import pickle
 import re
 import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
@@ -24,8 +25,11 @@ from django.core.exceptions import ImproperlyConfigured
 
 from .._blocking import Client
 from .._errors import Error, SessionLost
+from .._process import Process, process
+from .._session import Session
 from .._transport import finish
-from .._types import Change, TooLarge, decode_values, ttl_ms
+from .._types import Change, TooLarge, checked, decode_values, ttl_ms
+from ._entry import Entry, Record
 
 T = TypeVar("T")
 
@@ -63,8 +67,11 @@ _REDIS_SETTINGS = (
 #: Django's session engines that keep sessions as ordinary entries of a cache.
 _CACHE_ENGINES = ("django.contrib.sessions.backends.cache", "django.contrib.sessions.backends.cached_db")
 
-#: The most entries in one request. Each takes two of the 1,000 keys of a read, or changes of a batch.
-_ENTRIES_MAX = 500
+#: The most entries in one read. Each takes two of its 1,000 keys.
+_READS_MAX = 500
+
+#: The most entries in one batch. Each takes up to four of its 1,000 changes.
+_WRITES_MAX = 250
 
 #: The bytes of keys and values after which a request is full, with the store's default limit of 1 MiB.
 _REQUEST_BYTES_MAX = 900_000
@@ -79,41 +86,19 @@ _CLAIM_PAUSE = 0.02
 _TTL_MAX = 10 * 365 * 86400
 
 
-class _Record(NamedTuple):
-    """A stored value. Concurrent records are compared as tuples, and the greatest one wins."""
-
-    #: The time of `set` or `add`. `touch` keeps it, so that it never hides a concurrent `set`.
-    written: float
-    #: The increments that `touch` has moved here from the counter.
-    increments: int
-    #: When the value expires. Reads check this themselves, because the store deletes a little later. `incr`
-    #: gives its increments the same deadline.
-    deadline: float
-    pickled: bytes
-
-
-@dataclass(frozen=True)
-class _Entry:
-    """The keys of an entry, from one state of a replica."""
-
-    record: _Record | None
-    increments: int
-    claims: set[str]
-    context: str
-
-    def value(self, default: Any = None) -> Any:
-        if self.record is None:
-            return default
-        value = pickle.loads(self.record.pickled)
-        increments = self.record.increments + self.increments
-        return value + increments if increments and isinstance(value, int | float) else value
-
-
 class _Write(NamedTuple):
     """The replacement of an entry. Without a record, the entry is deleted."""
 
     key: str
-    record: _Record | None
+    record: Record | None
+    deletes_events: bool = False
+
+
+class _Writer(NamedTuple):
+    """The owner of runs. One call uses it at a time, and sees the earlier calls through the session."""
+
+    name: str
+    session: Session
 
 
 class Cache(BaseCache):
@@ -128,23 +113,24 @@ class Cache(BaseCache):
         self._prefix = f"django/cache/{quote(str(self.key_prefix), safe='')}/"
         self._values, self._increments = self._prefix + "value/", self._prefix + "incr/"
         self._claims, self._events = self._prefix + "add/", self._prefix + "count/"
+        self._runs = self._prefix + "runs/"
 
     def count(self, key: str, window: float, version: int | None = None) -> int:
         """Records an event, and returns the number of events in the last `window` seconds: a rate limit.
 
-        The events are separate from the value that `set` stores under the same key, and `delete` keeps them.
+        The events are separate from the value that `set` stores under the same key. `delete` deletes both.
         """
         key = self._events + self.make_and_validate_key(key, version)
         _across_sessions(lambda: self.client.add(key, 1, ttl=window))
         return max(1, _across_sessions(lambda: self.client.get_counter(key)))
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        return self._read(self.make_and_validate_key(key, version)).value(default)
+        return self._read_and_repair(self.make_and_validate_key(key, version)).value(default)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self.make_and_validate_key(key, version) for key in keys}
-        entries: dict[str, _Entry] = {}
-        for part in _parts(names.values(), self._key_bytes):
+        entries: dict[str, Entry] = {}
+        for part in _parts(names.values(), self._key_bytes, _READS_MAX):
             entries |= self._read_many(part)
         return {key: entries[name].value() for key, name in names.items() if entries[name].record}
 
@@ -156,64 +142,40 @@ class Cache(BaseCache):
     ) -> list[Any]:
         """Stores the values, and returns the keys of those that are too large for the store."""
         names = {key: self.make_and_validate_key(key, version) for key in data}
-        records = {names[key]: self._record(value, timeout) for key, value in data.items()}
+        deadline = self._deadline(timeout)
+        records = {names[key]: Record.new(value, deadline, replaces=True) for key, value in data.items()}
         too_large = self._write_many(_Write(name, record) for name, record in records.items())
         return [key for key, name in names.items() if name in too_large]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Stores a value if the key has none. Of concurrent calls, one succeeds at each replica."""
-        key, record = self.make_and_validate_key(key, version), self._record(value, timeout)
-        claims, claim = self._claims + key, uuid.uuid4().hex
-
-        # Of two callers that insert a claim and then read, at least one sees the claim of the other.
-        while True:
-            entry = self._read(key, claims)
-            if claim in entry.claims and (entry.record or claim != min(entry.claims)):
-                _across_sessions(lambda: self.client.remove(claims, claim))
-
-            if entry.record:
-                return False
-            if entry.claims == {claim}:
-                # With the context, this write replaces only what we have read. So it keeps increments that
-                # follow a concurrent `add` at another site.
-                return not self._write([_Write(key, record)], claims, context=entry.context)
-            if entry.claims:
-                time.sleep(_CLAIM_PAUSE)
-            else:
-                _across_sessions(lambda: self.client.insert(claims, claim, ttl=_CLAIM_TTL))
+        name, claim = self.make_and_validate_key(key, version), uuid.uuid4().hex
+        record = Record.new(value, self._deadline(timeout), replaces=False)
+        return _with_fresh_context(lambda: self._add(name, record, claim))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
         """Adds to a number. Every concurrent call counts, but several can return the same sum."""
         name = self.make_and_validate_key(key, version)
-        entry = self._read(name)
-        if entry.record is None:
-            raise ValueError(f"Key '{key}' not found")
-        if not isinstance(before := entry.value(), int | float):
-            raise TypeError(f"cannot add to key {key!r}, because it has `{type(before).__name__}`")
-
-        ttl = _ttl(entry.record)
-        _across_sessions(lambda: self.client.add(self._increments + name, delta, ttl=ttl))
-        return self._read(name).value(before + delta)
+        expected = _across_sessions(lambda: self._increment(key, name, delta))
+        return self._read_and_repair(name).value(expected)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        key = self.make_and_validate_key(key, version)
-        entry = self._read(key)
-        if entry.record is None:
-            return False
-
-        increments = entry.record.increments + entry.increments
-        record = entry.record._replace(increments=increments, deadline=self._deadline(timeout))
-        return not self._write([_Write(key, record)], context=entry.context)
+        name, deadline = self.make_and_validate_key(key, version), self._deadline(timeout)
+        return _with_fresh_context(lambda: self._rewrite(name, self._read(name), deadline))
 
     def delete(self, key: Any, version: int | None = None) -> bool:
+        """Deletes the value and the events of `count`, and tells whether the key had either."""
         key = self.make_and_validate_key(key, version)
-        existed = self._read(key).record is not None
-        self._write([_Write(key, None)])
-        return existed
+        found, _ = self._read_rows([self._values + key, self._events + key])
+        values = _of_type(bytes, found.get(self._values + key, []))
+        has_value = any(Record.decode(value).deadline > time.time() for value in values)
+
+        self._write_many([_Write(key, None, deletes_events=True)])
+        return has_value or bool(found.get(self._events + key))
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         names = {self.make_and_validate_key(key, version) for key in keys}
-        self._write_many(_Write(name, None) for name in names)
+        self._write_many(_Write(name, None, deletes_events=True) for name in names)
 
     def clear(self) -> None:
         """Deletes the entries of all caches with this `KEY_PREFIX`, but no session and no other key."""
@@ -238,25 +200,90 @@ class Cache(BaseCache):
     def _deadline(self, timeout: Any) -> float:
         return self.get_backend_timeout(timeout) or math.inf
 
-    def _record(self, value: Any, timeout: Any) -> _Record:
-        return _Record(time.time(), 0, self._deadline(timeout), pickle.dumps(value))
-
     def _key_bytes(self, key: str) -> int:
         return 2 * len((self._values + key).encode())
 
     def _write_bytes(self, write: _Write) -> int:
-        return self._key_bytes(write.key) + (len(write.record.pickled) if write.record else 0)
+        return 2 * self._key_bytes(write.key) + (len(write.record.pickled) if write.record else 0)
 
-    def _read(self, key: str, claims: str | None = None) -> _Entry:
-        return self._read_many([key], claims)[key]
+    def _add(self, key: str, record: Record, claim: str) -> bool:
+        claims = self._claims + key
 
-    def _read_many(self, keys: list[str], claims: str | None = None) -> dict[str, _Entry]:
-        """Reads entries in one request if they fit. `claims` is the key of the claims of a single entry."""
-        rows = [part + key for key in keys for part in (self._values, self._increments)]
-        query = {"read": [*rows, claims] if claims else rows}
+        # Of two callers that insert a claim and then read, at least one sees the claim of the other.
+        while True:
+            entry = self._read(key)
+            if claim in entry.claims and (entry.record or claim != min(entry.claims)):
+                _across_sessions(lambda: self.client.remove(claims, claim))
+
+            if entry.record:
+                return False
+            if entry.claims == {claim}:
+                # With the context, this write replaces only what we have read. So it keeps increments that
+                # follow a concurrent `add` at another site.
+                return not self._write([_Write(key, record)], claims, context=entry.context)
+            if entry.claims:
+                time.sleep(_CLAIM_PAUSE)
+            else:
+                _across_sessions(lambda: self.client.insert(claims, claim, ttl=_CLAIM_TTL))
+
+    def _increment(self, key: Any, name: str, delta: int) -> Any:
+        """Writes an increment with its run, and returns the sum without any concurrent increments."""
+        idle = _idle_writers(self.client, process())
         try:
-            reply = _across_sessions(lambda: finish(self.client._inner._query(query, False)))
-            found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
+            writer = idle.pop()
+        except IndexError:
+            writer = self._new_writer()
+
+        entry = self._read_and_repair(name)
+        if writer.session.latest() is not writer.session:
+            writer = self._new_writer()
+        if entry.record is None:
+            idle.append(writer)
+            raise ValueError(f"Key '{key}' not found")
+        if not isinstance(before := entry.value(), int | float):
+            idle.append(writer)
+            raise TypeError(f"cannot add to key {key!r}, because it has `{type(before).__name__}`")
+
+        run_id, progress, obsolete = entry.next_increment(writer.name, checked("delta", delta, int))
+        runs, expiry = self._runs + name, _expiry(entry.record)
+        changes: list[Any] = [
+            {"add": {"key": self._increments + name, "amount": delta, **expiry}},
+            {"set_field": {"key": runs, "field": run_id.encode(), "value": progress.encode(), **expiry}},
+            *({"delete_field": {"key": runs, "field": old.encode()}} for old in obsolete),
+        ]
+        self.client.batch(changes)
+
+        # A writer whose batch has failed is not used again, because that batch may still take effect.
+        idle.append(writer)
+        return before + delta
+
+    def _new_writer(self) -> _Writer:
+        return _Writer(uuid.uuid4().hex[:16], self.client._inner._session)
+
+    def _rewrite(self, key: str, entry: Entry, deadline: float) -> bool:
+        """Replaces what was read by one record with this deadline. Returns whether the entry has a value."""
+        if entry.record is None:
+            return False
+        return not self._write([_Write(key, replace(entry.record, deadline=deadline))], context=entry.context)
+
+    def _read_and_repair(self, key: str) -> Entry:
+        """Reads an entry, and prolongs the increments that a concurrent `touch` has missed."""
+        entry = self._read(key)
+        if entry.record and entry.has_increments_before(entry.record.deadline):
+            # The answer is right without this write, and the next read tries again.
+            with suppress(Error):
+                self._rewrite(key, entry, entry.record.deadline)
+        return entry
+
+    def _read(self, key: str) -> Entry:
+        parts = (self._values, self._increments, self._runs, self._claims)
+        return self._entry(key, *self._read_rows([part + key for part in parts]))
+
+    def _read_many(self, keys: list[str]) -> dict[str, Entry]:
+        """Reads the values and counters of entries, in one request if they fit."""
+        rows = [part + key for key in keys for part in (self._values, self._increments)]
+        try:
+            found, context = self._read_rows(rows)
 
             # A placeholder can stand for all concurrent values of a key if other keys fill the answer.
             if len(keys) > 1 and any(isinstance(values[0], TooLarge) for values in found.values() if values):
@@ -267,20 +294,27 @@ class Cache(BaseCache):
             middle = len(keys) // 2
             return self._read_many(keys[:middle]) | self._read_many(keys[middle:])
 
-        claimants = set().union(*found.get(claims, []))
-        return {
-            key: _Entry(
-                _latest(found.get(self._values + key, [])),
-                sum(found.get(self._increments + key, [])),
-                claimants,
-                reply["context"],
-            )
-            for key in keys
-        }
+        return {key: self._entry(key, found, context) for key in keys}
+
+    def _read_rows(self, rows: list[str]) -> tuple[dict[str, list[Any]], str]:
+        """Returns the values of these keys of the store, and the context of the read."""
+        reply = _across_sessions(lambda: finish(self.client._inner._query({"read": rows}, False)))
+        found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
+        return found, reply["context"]
+
+    def _entry(self, key: str, found: dict[str, list[Any]], context: str) -> Entry:
+        return Entry(
+            _of_type(bytes, found.get(self._values + key, [])),
+            sum(found.get(self._increments + key, [])),
+            next(iter(_of_type(dict, found.get(self._runs + key, []))), {}),
+            set().union(*found.get(self._claims + key, [])),
+            context,
+        )
 
     def _write_many(self, writes: Iterable[_Write]) -> list[str]:
         """Replaces any number of entries, and returns the keys of the records that are too large."""
-        return [key for part in _parts(writes, self._write_bytes) for key in self._write(part)]
+        parts = _parts(writes, self._write_bytes, _WRITES_MAX)
+        return [key for part in parts for key in _across_sessions(functools.partial(self._write, part))]
 
     def _write(self, writes: list[_Write], claims: str | None = None, **options: Any) -> list[str]:
         """Replaces entries in one batch if they fit, and deletes the key `claims`.
@@ -288,12 +322,14 @@ class Cache(BaseCache):
         Returns the keys of the records that are too large. Their old entries are deleted.
         """
         changes: list[Change] = [{"delete": claims}] if claims else []
-        for key, record in writes:
-            changes.append({"delete": self._increments + key})
+        for key, record, deletes_events in writes:
+            changes += [{"delete": self._increments + key}, {"delete": self._runs + key}]
             changes.append(_change(self._values + key, record))
+            if deletes_events:
+                changes.append({"delete": self._events + key})
 
         try:
-            _across_sessions(lambda: self.client.batch(changes, **options))
+            self.client.batch(changes, **options)
             return []
         except Error as error:
             if error.code != "request_too_large" or (len(writes) == 1 and not writes[0].record):
@@ -352,6 +388,15 @@ def _shared_client(*urls: str, timeout: float = 10.0, **options: Any) -> Client:
     return Client(urls, timeout=timeout, **options)
 
 
+@functools.cache
+def _idle_writers(client: Client, process: Process) -> list[_Writer]:
+    """Returns the writers that no call is using. Threads share them, so that an entry has few runs.
+
+    The child of a fork gets its own, because the parent continues to use the others.
+    """
+    return []
+
+
 def _across_sessions(call: Callable[[], T]) -> T:
     """Makes a call, and retries it in a new session if the old one is lost.
 
@@ -365,12 +410,27 @@ def _across_sessions(call: Callable[[], T]) -> T:
         return call()
 
 
-def _parts(entries: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[T]]:
+def _with_fresh_context(call: Callable[[], T]) -> T:
+    """Makes a call that reads and then writes with the read's context, and repeats it if that is outdated.
+
+    The store refuses to delete a long counter with an old context, and a new session may never get what the
+    old one has read.
+    """
+    try:
+        return call()
+    except Error as error:
+        is_outdated = isinstance(error, SessionLost) or error.code == "invalid_operation"
+        if error.may_take_effect or not is_outdated:
+            raise
+        return call()
+
+
+def _parts(entries: Iterable[T], bytes_of: Callable[[T], int], entries_max: int) -> Iterator[list[T]]:
     """Splits entries into parts that are likely to fit into one request each."""
     part: list[T] = []
     size = 0
     for entry in entries:
-        if len(part) == _ENTRIES_MAX or (part and size + bytes_of(entry) > _REQUEST_BYTES_MAX):
+        if len(part) == entries_max or (part and size + bytes_of(entry) > _REQUEST_BYTES_MAX):
             yield part
             part, size = [], 0
         part.append(entry)
@@ -380,20 +440,19 @@ def _parts(entries: Iterable[T], bytes_of: Callable[[T], int]) -> Iterator[list[
         yield part
 
 
-def _latest(values: list[Any]) -> _Record | None:
-    records = [_Record(*pickle.loads(value)) for value in values if isinstance(value, bytes)]
-    return max((record for record in records if record.deadline > time.time()), default=None)
+def _of_type(kind: type[T], values: list[Any]) -> list[T]:
+    return [value for value in values if isinstance(value, kind)]
 
 
-def _change(key: str, record: _Record | None) -> Change:
+def _change(key: str, record: Record | None) -> Change:
     if record is None:
         return {"delete": key}
+    return {
+        "write": {"key": key, "value": {"bytes": record.encode()}, "ttl_ms": _expiry(record).get("ttl_ms")}
+    }
 
-    ttl = _ttl(record)
-    lifetime = None if ttl is None else ttl_ms(ttl)
-    return {"write": {"key": key, "value": {"bytes": pickle.dumps(tuple(record))}, "ttl_ms": lifetime}}
 
-
-def _ttl(record: _Record) -> float | None:
+def _expiry(record: Record) -> dict[str, int]:
+    """Returns the field that lets a change expire with this record."""
     left = record.deadline - time.time()
-    return None if left > _TTL_MAX else max(left, 0.001)
+    return {} if left > _TTL_MAX else {"ttl_ms": ttl_ms(max(left, 0.001))}
