@@ -22,6 +22,8 @@ tests=${released:-$(dirname "$PWD")}
 work=$(mktemp -d)
 concurrent= cluster= shop= waiting=
 end() {
+  # The scenarios stop their servers after SIGINT, but not after SIGTERM.
+  [[ -z $released || -z $waiting ]] || { kill -INT "$waiting" && wait "$waiting"; } 2>/dev/null || true
   for process in $concurrent $cluster $shop $waiting; do
     { kill "$process" && wait "$process"; } 2>/dev/null || true
   done
@@ -66,7 +68,7 @@ if [[ -z $released ]]; then
   "${scenarios[@]}"
   "$work/venv/bin/python" sites.py "$CHINWAG" &
 else
-  "${scenarios[@]}" Python JavaScript Rust &
+  env --default-signal=INT "${scenarios[@]}" Python JavaScript Rust &
 fi
 waiting=$!
 

@@ -32,10 +32,18 @@ fi
 
 all=$(git ls-files --cached --others --exclude-standard | grep -vxFf <(git ls-files --deleted))
 new=$(grep -vxFf .ci/unlinted <<<"$all")
-mapfile -t python < <(grep '\.py$' <<<"$new" && grep '^clients/.*\.py$' <<<"$all")
-mapfile -t typed < <(grep '\.py$' <<<"$new" | grep -Ev '^clients/python/chinwag/|(^|/)test')
-mapfile -t web < <(grep -E '\.(js|mjs|cjs|ts|css)$|^clients/typescript/.*\.json$' <<<"$new" | grep -v /dist/)
-mapfile -t shell < <(xargs -d '\n' awk 'FILENAME ~ /\.sh$/ || /^#!.*\/(env )?(ba)?sh/ { print FILENAME } { nextfile }' <<<"$new")
+
+# Prints the new files with this extension, or whose first line names this interpreter.
+scripts_in() {
+  # shellcheck disable=SC2016
+  xargs -d '\n' awk -v name="[.]$1\$" -v first="^#!.*/(env )?$2" \
+    'FILENAME ~ name || $0 ~ first { print FILENAME } { nextfile }' <<<"$new"
+}
+
+mapfile -t python < <(scripts_in py python && grep '^clients/.*\.py$' <<<"$all")
+mapfile -t typed < <(scripts_in py python | grep -Ev '^clients/python/chinwag/|(^|/)tests?[/._]')
+mapfile -t web < <(grep -E '\.([cm]?[jt]s|[jt]sx|css)$|^clients/typescript/.*\.json$' <<<"$new" | grep -v /dist/)
+mapfile -t shell < <(scripts_in sh '(ba)?sh')
 
 if [[ ${1:-} == --write ]]; then
   ruff check --no-cache --quiet --select I --fix "${python[@]}"

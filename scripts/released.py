@@ -103,7 +103,7 @@ def samples() -> None:
     """No released sample has changed, and this program reads them all."""
     compare = ["git", "diff", "--no-renames", "--diff-filter=a", "--name-status", COMMIT, "--", SAMPLES]
     changed = subprocess.check_output(compare, cwd=ROOT, text=True)
-    assert not changed, f"Undo the changes of these samples, and add further ones instead:\n{changed}"
+    assert not changed, f"Users have such data. Undo the changes of these samples:\n{changed}"
 
     run("cargo", "test", "--locked", "--workspace", "--test", "deployed", "compatibility::")
 
@@ -165,4 +165,4 @@ def main(names: list[str]) -> bool:
 
 
 if __name__ == "__main__" and not main(sys.argv[1:]):
-    sys.exit("If a break is intended, give its step in CHANGELOG.md, and list it in .ci/released.toml.")
+    sys.exit("For a new format or an intended break, see docs/contributing.md#changes-to-a-format.")

@@ -16,6 +16,9 @@ import run
 #: These commands print reports for people, whose counts change with the models. Only their exit codes count.
 REPORT = re.compile(r"(check|check-all|simulate|cargo run --bin check)\b")
 
+#: The numbers of the release, of its formats and of its services, which rise without breaking a program.
+VERSION = re.compile(r"\b(chinwag|format|kv|counter|set|board|bank) [\d.]+")
+
 
 def without_new_fields(printed: str, shown: str) -> str:
     """Removes the fields from JSON whose names the page does not show. Leaves any other text as it is."""
@@ -35,6 +38,9 @@ def without_new_fields(printed: str, shown: str) -> str:
 
 def agrees(shown: list[str], printed: list[str]) -> bool:
     """Tells whether the output is as shown, or is JSON with further fields, in one line each or indented."""
+    if any("(wire format" in line for line in shown):
+        shown, printed = ([VERSION.sub(r"\1", line) for line in lines] for lines in (shown, printed))
+
     page = "\n".join(shown)
     lines = [without_new_fields(line, page) for line in printed]
     indented = without_new_fields("\n".join(printed), page).splitlines()

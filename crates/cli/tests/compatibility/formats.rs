@@ -54,11 +54,24 @@ fn no_format_changes_without_its_number() {
 
         // The empty text after the last line reveals a listing that is only longer.
         for (newest, current) in newest.split('\n').zip(current.split('\n')) {
-            assert_eq!(newest, current, "{} has changed: {REMEDY}", path.display());
+            let words: BTreeSet<_> = newest.split([' ', ',']).collect();
+            let new: Vec<_> =
+                current.split([' ', ',']).filter(|word| !words.contains(word)).collect();
+            assert_eq!(
+                newest,
+                current,
+                "{} has changed, and gains {new:?}: {REMEDY}",
+                path.display()
+            );
         }
         for (path, earlier) in &stored {
-            let lost = lost_line(&name, earlier, &current);
-            assert_eq!(lost, None, "{} needs a new number: {REMEDY}", path.display());
+            if let Some(lost) = lost_line(&name, earlier, &current) {
+                panic!(
+                    "{} needs a new number, or this line unchanged: {lost}\n\
+                     Delete the added folder, and {REMEDY}",
+                    path.display()
+                );
+            }
         }
     }
 }

@@ -46,6 +46,7 @@ pub(super) struct ReadReplica {
 }
 
 /// The work that remains for the host after a read replica has handled a packet.
+#[expect(clippy::large_enum_variant, reason = "it is only returned, and never stored")]
 pub(super) enum ReadReplicaOutcome {
     Done,
     /// The protocol must handle this gossip.
