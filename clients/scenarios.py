@@ -107,6 +107,32 @@ async def write_with_a_context_keeps_unread_values(site, key):
     assert sorted(await ann.values(key)) == ["ann", "unread"]
 
 
+@scenario()
+async def context_of_another_session_replaces_its_values_or_fails(site, key):
+    ann, bob, impatient = await site.client(0), await site.client(1), await site.client(1, timeout=2)
+    site.cut()
+    await ann.put(key, "ann")
+    context = (await ann.lookup(key))["context"]
+
+    with fails("Unavailable"):
+        await impatient.put(key, "refused", context=context)
+    await asyncio.gather(bob.put(key, "bob", context=context), site.heal())
+
+    assert await bob.values(key) == ["bob"]
+
+
+@scenario()
+async def write_of_another_kind_is_refused(site, key):
+    client = await site.client(0)
+    await client.put(key, "100")
+
+    for write, arguments in [("add", [1]), ("insert", ["a"]), ("set_field", ["a", "b"]), ("push", ["a"])]:
+        with fails("Invalid", "Error", saying="has another kind of value. Delete it first"):
+            await getattr(client, write)(key, *arguments)
+
+    assert await client.values(key) == ["100"]
+
+
 @scenario(rust="it has no such helper", command_line="it has no such helper")
 async def resolve_keeps_a_value_that_arrives_meanwhile(site, key):
     ann, bob = await site.client(0), await site.client(0)

@@ -78,8 +78,12 @@ impl<S: Service> Replica<S> {
         });
 
         // The service may now drop data that it kept only to resolve concurrent updates, such as tombstones.
-        let mut settled = self.log.discarded().clone();
-        settled.meet(&self.value_ts);
-        self.value.settle(&settled);
+        // It relies on having applied all that a replica manager had accepted before it received a settled
+        // update. These records have arrived here, but a blocked one may be among them.
+        if self.log.blocked_count() == 0 {
+            let mut settled = self.everywhere.clone();
+            settled.meet(&self.value_ts);
+            self.value.settle(&settled);
+        }
     }
 }

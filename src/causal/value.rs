@@ -10,7 +10,7 @@
 
 use crate::{
     causal::{LogRecord, RecordKey, Timestamp, Update, UpdateLog, pending::NEVER},
-    service::{AppliedUpdate, Interruption, Service, ServicePanic, Unanswered},
+    service::{Admittance, AppliedUpdate, Interruption, Service, ServicePanic, Unanswered},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -86,7 +86,19 @@ impl<S: Service> Value<S> {
         matches!(catch_unwind(AssertUnwindSafe(check)), Ok(Ok(true)))
     }
 
-    /// Tells the service of the updates that have left the log and are applied here. Panics as
+    /// Calls [`Service::admits`].
+    pub(crate) fn admits(
+        &self,
+        update: &Update<S>,
+        applied: &Timestamp,
+    ) -> Result<Admittance, Unanswered> {
+        let Update { op, prev, .. } = update;
+        let ask = || ServicePanic::catch("admits", op, || self.data.admits(op, prev, applied));
+        let read = catch_unwind(AssertUnwindSafe(ask)).map_err(|_| Unanswered::Unreadable)?;
+        read.map_err(Unanswered::Panicked)
+    }
+
+    /// Tells the service of the updates that every member has, and that are applied here. Panics as
     /// [`Value::apply`] does.
     pub fn settle(&mut self, settled: &Timestamp) {
         self.call_cleanup("settled", settled, |data| data.settled(settled));

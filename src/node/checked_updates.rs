@@ -12,7 +12,7 @@ use crate::{
     Message,
     causal::{FrontEnd, FrontEndState, Timestamp, Update},
     node::{DurableState, ReplicaNode, UpdateClass},
-    service::Service,
+    service::{Admittance, Service, Unanswered},
 };
 
 /// Tracks the optimistic check of one update across its retries. Each transmission is a *copy* of the update.
@@ -87,6 +87,25 @@ impl ReplicaNode {
         let may_pass = self.replies_with_value_ts(replica)
             && replica.causal.value.has_seen_enough(&update.op, &update.prev);
         !may_pass && self.classify(replica, update) == UpdateClass::New
+    }
+
+    /// Asks the service whether this member may record an update. The host calls this after
+    /// [`ReplicaNode::is_outdated`], so that a checked update first gets its final dependencies.
+    ///
+    /// Only a new causal update can be refused or held. To the protocol, such a copy is lost or delayed.
+    #[doc(hidden)]
+    pub fn admits<S: Service>(
+        &self,
+        replica: &DurableState<S>,
+        update: &Update<S>,
+    ) -> Result<Admittance, Unanswered> {
+        let admittance = replica.causal.value.admits(update, replica.value_ts());
+        if matches!(admittance, Ok(Admittance::Yes))
+            || self.classify(replica, update) != UpdateClass::New
+        {
+            return Ok(Admittance::Yes);
+        }
+        admittance
     }
 
     /// Returns whether the reply to a causal update includes the value timestamp, which the client merges.

@@ -161,6 +161,10 @@ impl ReplicaNode {
 
         for (position, update) in (replica.replica_ts().ordered() + 1..).zip(updates) {
             let earlier = &so_far[..self.rules.earlier_decisions(so_far.len())];
+            if earlier.iter().any(|earlier| S::must_follow(&update.op, earlier)) {
+                break;
+            }
+
             let decision = match decided(&update.op) {
                 Some(op) => Ok(op),
                 None => decide_storable::<S>(&mut decider, earlier, &update.op),

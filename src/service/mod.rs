@@ -316,8 +316,8 @@ pub trait Service: Datum + Default {
     fn reindex(&mut self) {}
 
     /// Tells the service that the updates covered by `everywhere` are *settled*, so that it can drop their
-    /// tombstones. A settled update is applied here and has left the log. Every other member has received it,
-    /// or will install a snapshot that contains it.
+    /// tombstones. Every member has received a settled update, and this replica has applied it, and also all
+    /// that a member had accepted before. So nothing new is settled while a member is absent.
     ///
     /// Compare whole timestamps, with [`Timestamp::covers`]. A single entry proves nothing, because an update
     /// with missing dependencies can be overtaken by later updates of the same replica.
@@ -325,8 +325,7 @@ pub trait Service: Datum + Default {
     /// Replicas call this method at different times, so it must not change any answer, now or later.
     ///
     /// Beware that a client that has not seen a settled update can still send a concurrent one. The command
-    /// `check` reports it if you drop a tombstone that such an update needs. Also, when a member returns from
-    /// a long absence, [`Service::merge_duplicate`] can still be called for a settled update.
+    /// `check` reports it if you drop a tombstone that such an update needs.
     fn settled(&mut self, everywhere: &Timestamp) {
         let _ = everywhere;
     }
@@ -506,6 +505,40 @@ pub trait Service: Datum + Default {
         false
     }
 
+    /// Decides whether a member may record a new causal update with the dependencies `prev`. This value
+    /// reflects the updates in `applied`.
+    ///
+    /// Another member can accept a retry of a refused update, so `apply` must still handle every operation.
+    #[doc(hidden)]
+    fn admits(&self, op: &Self::Op, prev: &Timestamp, applied: &Timestamp) -> Admittance {
+        let _ = (op, prev, applied);
+        Admittance::Yes
+    }
+
+    /// Tells a client why its operation has failed, where the reply does not: a refusal by
+    /// [`Service::admits`] carries no text, and the reason for which it was `declined` can be too general.
+    #[doc(hidden)]
+    fn explain_failure(op: &Self::Op, declined: Option<&str>) -> Option<String> {
+        let _ = (op, declined);
+        None
+    }
+
+    /// Returns the updates that an operation is meant to replace. A client sends it only after its session
+    /// has seen them all.
+    #[doc(hidden)]
+    fn context(op: &Self::Op) -> Option<&Timestamp> {
+        let _ = op;
+        None
+    }
+
+    /// Returns whether [`Service::decide`] can judge `op` only after the decided operation `earlier` is
+    /// applied. The leader then leaves `op` for its next proposal.
+    #[doc(hidden)]
+    fn must_follow(op: &Self::Op, earlier: &Self::Op) -> bool {
+        let _ = (op, earlier);
+        false
+    }
+
     /// Checks that subscribers can follow a query. The error is a message for the user.
     #[doc(hidden)]
     fn validate_subscription(query: &Self::Query) -> Result<(), String> {
@@ -574,6 +607,18 @@ pub trait Service: Datum + Default {
     fn fills_defaults() -> bool {
         Self::COMPATIBLE_SINCE < Self::VERSION
     }
+}
+
+/// The answer of [`Service::admits`].
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admittance {
+    /// The member may record the update.
+    Yes,
+    /// The update would not have the effect that its client has asked for.
+    No,
+    /// The member must ask again after it has applied the dependencies of the update.
+    Wait,
 }
 
 /// A timeout that an ordered update has started, such as that of a lease. See [`Service::timeouts`].

@@ -243,11 +243,11 @@ fn with_passed_records() -> DurableState<Settling> {
 }
 
 #[test]
-fn blocked_records_stay_and_are_not_settled() {
+fn blocked_records_stay_and_nothing_is_settled() {
     let replica = with_passed_records();
 
     assert_eq!(replica.log().map(|record| record.update.op).collect::<Vec<_>>(), [10, 11]);
-    assert_eq!(*replica.value(), Settling(vec![20], Some(ts([0, 2]))));
+    assert_eq!(*replica.value(), Settling(vec![20], None));
     assert_eq!(
         (0..2).flat_map(|origin| replica.records_after(rm(origin), 0)).count(),
         0,

@@ -95,7 +95,7 @@ pub use chinwag_service::{crdt, data_fields, impl_data};
 
 // A service that wraps the store needs these to forward its hidden methods.
 #[doc(hidden)]
-pub use chinwag_proto::service::{Refresh, StaleCopy};
+pub use chinwag_proto::service::{Admittance, Refresh, StaleCopy};
 
 pub mod services {
     //! The ready-made services that come with chinwag, and the CRDTs in [`crdt`](crate::crdt) for building

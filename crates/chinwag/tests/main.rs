@@ -1,5 +1,6 @@
 //! Tests of the library in one process, with files and sockets. They start no other processes.
 
+mod admission;
 mod client;
 mod cluster;
 mod conversions;

@@ -925,3 +925,43 @@ fn answer_that_changes_in_a_message_is_found() {
 
     assert!(report.contains(Mistake::Storage.title()), "{report}");
 }
+
+/// A service whose `==` ignores the case of its text, which concurrent updates overwrite.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Title(String);
+
+impl PartialEq for Title {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.eq_ignore_ascii_case(&other.0)
+    }
+}
+
+impl Service for Title {
+    type Op = String;
+    type Query = ();
+    type Answer = Self;
+
+    fn apply(&mut self, update: AppliedUpdate<'_, String>) {
+        self.0.clone_from(update.op);
+    }
+
+    fn answer(&self, (): &()) -> Self {
+        self.clone()
+    }
+
+    fn comparable(&self, _: &chinwag::Timestamp) -> Option<impl Serialize> {
+        Some(self.0.to_lowercase())
+    }
+}
+
+#[test]
+fn answers_that_only_a_lenient_equality_confuses_differ() {
+    let samples =
+        Samples::<Title>::new().operations(|_| vec!["a".into(), "A".into()]).queries([()]);
+
+    let Err(Failure::Mistake(found)) = samples.updates(2).random_histories(0).find_mistake() else {
+        panic!("the answers count as equal")
+    };
+
+    assert_eq!(found.mistake, Mistake::Commutativity, "{found}");
+}

@@ -533,7 +533,10 @@ fn copy_of_a_prefix_equals_the_replica() {
             for _ in 0..3 {
                 let writer = &writers[random.random_range(0..3)];
                 writer.query(StoreQuery::Lookup("q".into())).unwrap();
-                writer.update(random_change(random)).unwrap();
+                match writer.update(random_change(random)) {
+                    Err(ClientError::Invalid(reason)) => assert!(reason.contains("another kind")),
+                    result => drop(result.unwrap()),
+                }
                 watcher.read(random.random_range(0..2));
             }
             cluster.heal();

@@ -26,6 +26,8 @@ pub enum RuntimeSwitch {
     ComparesOnlyCounts,
     /// A write replaces only the values that its session has seen, and not all that its replica has.
     SkipsCatchUp,
+    /// A write with a context is sent although its session has not seen all of that context.
+    IgnoresContext,
     /// A replica accepts a checked update without checking that its client has seen the values it replaces.
     SkipsCheck,
     /// A session keeps waiting for updates that no reachable replica can get.

@@ -436,10 +436,10 @@ fn pages_of_a_counter_have_its_lasting_sum_once() {
     assert_eq!(parts(&store), [5, 1].map(StoreValue::Counter));
 
     // Two ticks let the lasting addition age, and the third one folds it.
-    store.settled(&Timestamp::from_iter([2]));
     for (client, after_ms) in (3..).zip([FOLD_AFTER_MS, FOLD_AFTER_MS, 0]) {
         let tick = store.tick(&[Timeout { position: 0, after_ms }]).unwrap();
         apply_concurrently(&mut store, client, &tick);
+        store.settled(&Timestamp::from_iter([client]));
     }
     assert_eq!(parts(&store), [5, 1].map(StoreValue::Counter));
 }

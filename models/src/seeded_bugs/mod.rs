@@ -621,6 +621,16 @@ pub const BUGS: &[Bug] = bugs! {
     // ---- found by tests: the store ----
     "replaces values that the context lacks", {} on Store(StoreBug::DropsContext) => test;
     "tests only the first condition", {} on Store(StoreBug::TestsFirstCondition) => test;
+    "admits every update", {} on Store(StoreBug::AdmitsEverything) => test;
+    "judges a kind before the dependencies", {} on Store(StoreBug::AdmitsBeforeDependencies) => test;
+    "grants a batch on another kind", {} on Store(StoreBug::DecidesWithoutKinds) => test;
+    "decides behind a removal", {} on Store(StoreBug::NeverPostpones) => test;
+    "forgets the floor in a restart", {} on Store(StoreBug::ForgetsFloor) => test;
+    "guards only long counters", {} on Store(StoreBug::GuardsOnlyLongCounters) => test;
+    "settles without an absent member", {} on Store(StoreBug::SettlesWithoutAbsent) => test;
+    "settles beside a blocked record", {} on Store(StoreBug::SettlesBesideBlocked) => test;
+    "folds before all members obey the floor", {} on Store(StoreBug::FoldsBeforePromises) => test;
+    "folds short counters", {} on Store(StoreBug::FoldsShortCounters) => test;
 
     // ---- found by the simulator ----
     "host: starts without a grace period", { Host(HostBug::NoGracePeriod) } => simulator;

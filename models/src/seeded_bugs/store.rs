@@ -44,4 +44,24 @@ pub enum StoreBug {
     ChecksOnlyFirstCopy,
     /// A client does not merge the value timestamp in the reply to an update.
     IgnoresValueTimestamp,
+    /// A member records a collection write on another kind of value, and a late deletion of a counter.
+    AdmitsEverything,
+    /// A member judges a collection write although it has not applied the write's dependencies.
+    AdmitsBeforeDependencies,
+    /// The leader grants a conditional batch that writes a collection on another kind of value.
+    DecidesWithoutKinds,
+    /// The leader decides a condition behind the removal of an element of its key.
+    NeverPostpones,
+    /// A member that has loaded its value has no floor.
+    ForgetsFloor,
+    /// A member admits a late deletion of a counter that a fold has made short.
+    GuardsOnlyLongCounters,
+    /// An update counts as settled although an absent member lacks it.
+    SettlesWithoutAbsent,
+    /// An update counts as settled while a record is blocked.
+    SettlesBesideBlocked,
+    /// The leader folds up to a floor that is settled, before the update that sets this floor is.
+    FoldsBeforePromises,
+    /// The leader folds so few additions that a member may see a short counter.
+    FoldsShortCounters,
 }

@@ -20,12 +20,16 @@ pub(super) const SOME: Tag = Tag::new(15);
 type WriteResult = Result<(), DataError>;
 
 pub(super) fn append<T: Serialize>(value: &T, out: &mut Vec<u8>) -> WriteResult {
-    value.serialize(&mut Writer { out: Encoder::new(out), depth: 0, sorts: false })
+    value.serialize(&mut Writer { out: Encoder::new(out), depth: 0, sorted: &[] })
 }
 
-/// Writes equal sets and maps as equal bytes, whatever their order in memory.
-pub(super) fn append_sorted<T: Serialize>(value: &T, out: &mut Vec<u8>) -> WriteResult {
-    value.serialize(&mut Writer { out: Encoder::new(out), depth: 0, sorts: true })
+/// Writes equal collections of the `sorted` kinds as equal bytes, whatever their order in memory.
+pub(super) fn append_sorted<T: Serialize>(
+    value: &T,
+    sorted: &[SequenceOrder],
+    out: &mut Vec<u8>,
+) -> WriteResult {
+    value.serialize(&mut Writer { out: Encoder::new(out), depth: 0, sorted })
 }
 
 /// A CBOR serializer. It writes arrays and maps of indefinite length, because serde's `flatten` does not know
@@ -33,8 +37,8 @@ pub(super) fn append_sorted<T: Serialize>(value: &T, out: &mut Vec<u8>) -> Write
 struct Writer<'a> {
     out: Encoder<&'a mut Vec<u8>>,
     depth: usize,
-    /// Whether the elements of sets and maps are sorted by their encoded bytes.
-    sorts: bool,
+    /// The kinds of collections whose elements are sorted by their encoded bytes.
+    sorted: &'a [SequenceOrder],
 }
 
 /// Converts a result of the CBOR encoder to a [`WriteResult`].
@@ -77,8 +81,9 @@ impl Writer<'_> {
     /// Returns an empty list for the byte offsets of a collection's elements if they must be sorted, and
     /// otherwise `None`. `collection` is the name of its type.
     fn starts_for(&self, collection: &str) -> Option<Vec<usize>> {
-        (self.sorts && SequenceOrder::from_type_name(collection) == SequenceOrder::Arbitrary)
-            .then(Vec::new)
+        (!self.sorted.is_empty()
+            && self.sorted.contains(&SequenceOrder::from_type_name(collection)))
+        .then(Vec::new)
     }
 
     fn note_start(&self, starts: &mut Option<Vec<usize>>) {

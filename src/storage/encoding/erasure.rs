@@ -30,6 +30,8 @@ pub trait Encode {
     fn append(&self, out: &mut Vec<u8>) -> Result<(), DataError>;
     /// Calls [`encode_sorted`](crate::storage::encoding::encode_sorted) with the real types.
     fn encode_sorted(&self) -> Result<Vec<u8>, DataError>;
+    /// Calls [`encode_unordered`](crate::storage::encoding::encode_unordered) with the real types.
+    fn encode_unordered(&self) -> Result<Vec<u8>, DataError>;
     /// Calls [`size`](crate::storage::encoding::size) with the real types.
     fn size(&self) -> Result<usize, DataError>;
 }

@@ -28,6 +28,7 @@ use crate::{
     service::{Datum, Encoding, Service},
     storage::ReadFailure,
 };
+use sequence_order::SequenceOrder;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 /// Maximum nesting of an operation or a query in the self-describing encoding. Each struct, collection, tuple
@@ -76,10 +77,24 @@ pub fn encode_sorted<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataErr
 
     if const { can_use::<S>(Encoding::SelfDescribing) } && !is_compact::<S>() {
         let mut bytes = Vec::new();
-        return catch_panic(|| cbor_writer::append_sorted(value, &mut bytes)).map(|()| bytes);
+        let sorted = [SequenceOrder::Arbitrary];
+        return catch_panic(|| cbor_writer::append_sorted(value, &sorted, &mut bytes))
+            .map(|()| bytes);
     }
 
     encode::<S, T>(value)
+}
+
+/// Encodes data only to compare them, in any encoding of the service. The order of a collection changes the
+/// bytes only if it is known to be a list.
+pub fn encode_unordered<S: Service, T: Datum>(value: &T) -> Result<Vec<u8>, DataError> {
+    if let Some(object) = erasure::object::<S>(value) {
+        return object.encode_unordered();
+    }
+
+    let mut bytes = Vec::new();
+    let sorted = [SequenceOrder::Arbitrary, SequenceOrder::Unknown];
+    catch_panic(|| cbor_writer::append_sorted(value, &sorted, &mut bytes)).map(|()| bytes)
 }
 
 /// Decodes data of a service.
@@ -203,7 +218,8 @@ pub fn take<S: Service, T: Datum>(bytes: &[u8], origin: Origin) -> Result<(T, &[
     })?;
 
     // The schema of a compact service describes its types completely, so another replica is known to have the
-    // same ones. Only requests of clients need the comparison.
+    // same ones, or only further variants, which fail to decode. Only requests of clients need the
+    // comparison.
     if is_compact::<S>() && origin != Origin::Client {
         return Ok((value, rest));
     }

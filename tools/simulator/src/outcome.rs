@@ -48,6 +48,7 @@ features! {
     CancelledRequest: "HTTP requests that their user cancelled",
     ConcurrentRequest: "requests of a shared session beside open ones",
     HeldRequest: "requests that a shared session has held back",
+    Fold: "runs in which a counter was folded",
     FreshRead: "fresh reads",
     SessionRequired: "idempotency keys refused without a token",
     RetriedKey: "keyed updates acknowledged in a retry",

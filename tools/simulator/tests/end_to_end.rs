@@ -132,6 +132,25 @@ fn forged_token_is_refused() {
 }
 
 #[test]
+fn counter_stays_exact_with_late_deletions() {
+    let plan = plan("service store\nlease_ms 300\ncounters 1\nshared_clients 2\nloss 20");
+
+    assert_passes_with(&plan, &[Feature::Fold]);
+
+    #[cfg(feature = "seeded-bugs")]
+    {
+        assert_violates(&plan, "admits every update", "a counter has the additions");
+
+        let _bug = chinwag_node::seeded_bugs::RuntimeSwitch::IgnoresContext.activate();
+        let end = run(&plan, None, false).end;
+        assert!(
+            matches!(&end, End::Violated(what) if what.contains("context") || what.contains("counter")),
+            "{end:?}"
+        );
+    }
+}
+
+#[test]
 fn checked_writes_replace_the_values_of_other_sessions() {
     let plan = plan("service store\nlease_ms 300\nreplicas 1\nwriters 3\nloss 20");
 

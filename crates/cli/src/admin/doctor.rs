@@ -27,11 +27,15 @@ use chinwag_node::{
         USELESS_SNAPSHOT,
     },
 };
-use chinwag_proto::{causal::ReplicaId, membership::MemberName};
+use chinwag_proto::{causal::ReplicaId, membership::MemberName, service::Service};
 use chinwag_runtime::{client::QuicConnection, net};
+use chinwag_service::store::{FOLD_AFTER_MS, Store};
 use clap::Args;
 use serde_json::json;
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 /// A link counts as lossy if its packet loss and its round-trip time both reach these limits. On such a link,
 /// the congestion control Cubic reaches only a few Mbit/s.
@@ -45,6 +49,10 @@ const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, 
     replica, with an empty directory. If no majority is right, stop all members, and `chinwag restore` a \
     right directory. If the replicas only store the same answers in other ways, implement \
     `Service::comparable` instead";
+
+/// The consequence of a member's long absence for the store.
+const HOLDS_BACK_FOLDS: &str = "its absence holds back the folds of counters, so each addition keeps its own \
+    row on disk until this member returns or is removed";
 
 /// Options of `chinwag doctor`.
 #[derive(Args)]
@@ -138,6 +146,14 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
         }
         let found = cluster_problems(&config, &mut terminal, &view);
         problems.extend(found.into_iter().map(|problem| ("all".into(), problem)));
+    }
+    if config.service == Store::NAME {
+        let absent = held_back_folds(statuses.iter().flat_map(|(_, status)| &status.lost));
+        problems.extend(
+            absent
+                .into_iter()
+                .map(|replica| (names.get(replica).to_string(), HOLDS_BACK_FOLDS.into())),
+        );
     }
     problems.extend(
         outdated_replicas(&statuses)
@@ -484,6 +500,12 @@ fn missed_revocations(config: &Config, view: &ClusterView) -> Vec<String> {
     missed.iter().map(report).collect()
 }
 
+/// Finds the members whose absence has delayed the folds of the store's counters.
+fn held_back_folds<'a>(lost: impl Iterator<Item = &'a LostPeer>) -> BTreeSet<ReplicaId> {
+    let long_absent = lost.filter(|lost| u64::from(lost.seconds) * 1_000 >= FOLD_AFTER_MS);
+    long_absent.map(|lost| lost.peer).collect()
+}
+
 /// Finds replicas that were not upgraded.
 fn outdated_replicas(all: &[(ReplicaId, &Status)]) -> impl Iterator<Item = (ReplicaId, String)> {
     let version = |(_, status): &(_, &Status)| status.service_version;
@@ -496,4 +518,21 @@ fn outdated_replicas(all: &[(ReplicaId, &Status)]) -> impl Iterator<Item = (Repl
             format!("runs version {version} of the service, and others {newest}: upgrade it"),
         )
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_absence_holds_back_the_folds() {
+        let lost = [(0, 69), (1, 70), (1, 200)].map(|(peer, seconds)| LostPeer {
+            peer: ReplicaId(peer),
+            generation: 0,
+            seconds,
+            link_error: LinkError::Silent,
+        });
+
+        assert_eq!(held_back_folds(lost.iter()), [ReplicaId(1)].into());
+    }
 }

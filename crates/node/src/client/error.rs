@@ -88,9 +88,10 @@ pub enum ClientError {
     /// Nothing was sent: the request cannot be encoded, or would not arrive unchanged.
     #[error("not sent: the request cannot be encoded and decoded again: {0}")]
     UnencodableRequest(DataError),
-    /// Nothing was sent: [`Service::validate`](chinwag_proto::service::Service::validate) refuses the
-    /// operation, for this reason.
-    #[error("not sent: the operation is invalid: {0}")]
+    /// The update has no effect, for this reason. Either
+    /// [`Service::validate`](chinwag_proto::service::Service::validate) refuses it, or the store does,
+    /// because it would lose data.
+    #[error("invalid operation, without effect: {0}")]
     Invalid(String),
     /// The answer does not fit the types of this program.
     #[error("the answer cannot be decoded: {0}. Check that the replicas have the same types")]
@@ -315,8 +316,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
              types as this client, and that the answer is not nested too deeply"
         }
         Refusal::Invalid => {
-            "the service of the replica finds the operation invalid. A client with the same program as the \
-             replica shows the reason"
+            "the service of the replica finds the operation invalid. In the store, the key may have another \
+             kind of value. A client with the same program as the replica shows other reasons"
         }
         Refusal::ServiceFailed | Refusal::DecisionFailed => {
             "the service panicked on this request. `chinwag doctor` and the log of the replica show the panic"
@@ -350,7 +351,7 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
              from the others for too long. The replica cannot tell whether an earlier attempt has taken \
              effect"
         }
-        Refusal::Damaged => "its rows for this query are damaged; see `chinwag doctor`",
+        Refusal::Damaged => "its rows for this request are damaged; see `chinwag doctor`",
         Refusal::DiskFull => "its disk is full",
         Refusal::UnknownSession => {
             "this cluster has not issued the session token or cursor: it was edited, or its cluster was \

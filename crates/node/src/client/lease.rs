@@ -477,7 +477,7 @@ pub fn is_declined_by(error: &ClientError, condition: &Condition) -> bool {
 
     // The error carries only a text, so compare it with the text that the store gives for this key.
     let expected = Store::refusal(&StoreOp::Unexpected(condition.key().into()));
-    expected.as_ref() == Some(reason)
+    expected.is_some_and(|expected| reason.starts_with(&expected))
 }
 
 /// The parameters that all updates of one lease share.

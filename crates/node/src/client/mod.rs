@@ -233,6 +233,8 @@ impl Session {
                 requests.submit_keyed(&mut cx, id, key, op, reuse)?;
             }
             Operation::CatchUp(order, scope) => requests.submit_catch_up(&cx, id, order, scope)?,
+            Operation::CatchUpWith(context) => requests.submit_catch_up_with(&cx, id, context)?,
+            Operation::Drain => requests.submit_drain(&cx, id)?,
             Operation::Synchronize => requests.submit_synchronize(&cx, id)?,
             Operation::Flush => requests.submit_flush(&cx, id)?,
             Operation::Status { replicas, wait } => {
@@ -275,6 +277,12 @@ impl Session {
     pub fn check_update(&self, op: &ErasedOp) -> Result<bool, ClientError> {
         Requests::check_op(self.setup.codec, op)?;
         Ok(self.requests.needs_catch_up(&self.setup))
+    }
+
+    /// Returns whether an update has a context with updates that the session has not seen. It must then
+    /// catch up before it fixes the update's dependencies.
+    pub fn lacks_context_of(&self, op: &ErasedOp) -> bool {
+        self.requests.missing_context(op).is_some()
     }
 
     /// Returns the last refusal of the oldest request in flight that a replica has refused.

@@ -53,11 +53,17 @@ pub enum Operation {
     /// replica for the next request. That request is an update of the given [`Order`], or a query for `None`.
     /// Ends with [`Output::CaughtUp`].
     CatchUp(Option<Order>, Scope),
+    /// Waits for a member that has applied the updates in this context of a causal update, and adds what it
+    /// has applied to the session's dependencies. Ends with [`Output::CaughtUp`].
+    CatchUpWith(Timestamp),
     /// Prepares a fresh read: catches up with the cluster, and then sends [`Service::fence`], an ordered
     /// update without effect. The timeout restarts for the fence. Ends with [`Output::Done`].
     Synchronize,
-    /// Waits for the updates that the session retries after an unknown outcome. Ends with [`Output::Done`].
+    /// Waits for the updates that the session retries after an unknown outcome. Ends with [`Output::Done`] if
+    /// all have taken effect, also those that have ended since the last flush.
     Flush,
+    /// Waits like [`Operation::Flush`], but leaves it to the next flush to report how the updates have ended.
+    Drain,
     /// Asks replicas for their status. Ends with [`Output::Statuses`].
     Status {
         /// The replicas to ask.

@@ -222,7 +222,7 @@ impl AsyncConnection {
 
     pub(crate) async fn post(&self, op: ErasedOp) -> Result<RequestId, ClientError> {
         self.wait_for_posted(POSTED_MAX - 1).await.map_err(ClientError::for_later_request)?;
-        self.execute(Operation::Flush).await.map_err(ClientError::for_later_request)?;
+        self.execute(Operation::Drain).await.map_err(ClientError::for_later_request)?;
 
         let needs_catch_up = self.with_session(|session| session.check_update(&op))?;
         if needs_catch_up && self.posts().sender.as_ref().is_none_or(BackgroundSender::is_idle) {
@@ -249,6 +249,17 @@ impl AsyncConnection {
     ) -> Result<CausalContext, ClientError> {
         let Output::CaughtUp(context) = self.execute(Operation::CatchUp(order, scope)).await?
         else {
+            unreachable!("a catch-up ends with its context")
+        };
+        Ok(context)
+    }
+
+    /// Catches up until the session has seen the updates in the context of a causal update.
+    pub(crate) async fn catch_up_with(
+        &self,
+        context: Timestamp,
+    ) -> Result<CausalContext, ClientError> {
+        let Output::CaughtUp(context) = self.execute(Operation::CatchUpWith(context)).await? else {
             unreachable!("a catch-up ends with its context")
         };
         Ok(context)

@@ -157,6 +157,10 @@ impl BackgroundSender {
         if state.queue.len() >= POSTED_MAX || state.is_lost || self.is_outdated(session) {
             return Err(op);
         }
+        // A posted update has no deadline, so a context that no member has would block the queue forever.
+        if session.lacks_context_of(&op) {
+            return Err(op);
+        }
         let Some(context) = session.delegate() else { return Err(op) };
 
         state.timeout = session.timeout();

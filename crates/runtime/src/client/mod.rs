@@ -177,6 +177,9 @@ impl<S: Service> Client<S> {
     /// Waits until a replica has stored every update that any clone has posted before, and every update that
     /// the session retries after an unknown outcome. If the future is dropped, the updates stay in progress.
     ///
+    /// It succeeds only if all of these have taken effect. If one of the second kind has not, or still may
+    /// not, the next `flush` returns that update's error.
+    ///
     /// Errors: an update was not acknowledged in time, and later ones may not have been either. They stay in
     /// progress. [`ClientError::PostFailed`] reports updates that the replicas refused. The next update,
     /// query or `post` of any clone gets this error. The next `flush` of each other clone gets it as well,

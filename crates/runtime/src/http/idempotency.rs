@@ -96,6 +96,13 @@ pub fn session_required(token: &SessionToken) -> Problem {
     Problem::new(StatusCode::PRECONDITION_REQUIRED, "session_required", reason)
 }
 
+/// Returns the error for an idempotency key with a session token that does not cover the update's context.
+pub fn context_required() -> Problem {
+    let reason = "the session token lacks updates that the context has, so this attempt has no effect. \
+                  Unless an earlier one may have, send a new update with the token of this response";
+    Problem::new(StatusCode::SERVICE_UNAVAILABLE, "dependency_unavailable", reason)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

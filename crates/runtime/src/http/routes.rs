@@ -31,7 +31,7 @@ use axum::{
 use chinwag_node::{
     client::{
         ClientError, IdempotencyKey, Output, Scope,
-        pool::{ANSWER_TIMEOUT, ApiRequest, reveals_data},
+        pool::{ANSWER_TIMEOUT, ApiRequest, TokenSource, reveals_data},
     },
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable, validate},
     replica::Subscriptions,
@@ -234,9 +234,12 @@ pub async fn run_update(
     let is_check_forbidden =
         is_checked && rights.check_read(&ErasedService::keys_of_update(&op)).is_err();
     let lacks_token = has_key && !session.with_session(|session| session.has_token_for(&op, reuse));
+    let lacks_context = has_key && session.with_session(|session| session.lacks_context_of(&op));
 
     let mut tokens = seen.source();
-    if is_indirect || is_check_forbidden || lacks_token {
+    let is_token_wrong = is_indirect || is_check_forbidden || lacks_token;
+    let lacks_only_context = lacks_context && !is_token_wrong && tokens == TokenSource::Header;
+    if is_token_wrong || lacks_context {
         tokens = tokens.into_unsuitable();
     }
     let request = ApiRequest::Update { op, key, reuse, tokens };
@@ -248,6 +251,8 @@ pub async fn run_update(
         let token = session.token_for_update();
         let problem = if is_indirect {
             idempotency::indirect_connection()
+        } else if lacks_only_context && !is_checked {
+            idempotency::context_required()
         } else {
             idempotency::session_required(&token)
         };
@@ -270,6 +275,9 @@ pub async fn run_update(
         // Only this attempt is known to have failed. An earlier one may have reached another server, or this
         // one before a restart.
         Err(error @ ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly)) if has_key => {
+            return Err(Problem::from(error).at("this attempt"));
+        }
+        Err(error @ ClientError::Invalid(_)) if has_key => {
             return Err(Problem::from(error).at("this attempt"));
         }
         Err(ClientError::Refused(Refusal::NotPermitted))

@@ -456,6 +456,11 @@ impl Session {
                 self.adopt_catch_up(&context);
                 Ok(self)
             }
+            Some(Preparation::Context(context)) => {
+                let context = self.catch_up_with(context).await?;
+                self.adopt_catch_up(&context);
+                Ok(self)
+            }
             Some(Preparation::Synchronize) => self.synchronize().await.map(|()| self),
         }
     }

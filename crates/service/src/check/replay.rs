@@ -210,14 +210,15 @@ pub fn first_difference(one: &[ErasedAnswer], other: &[ErasedAnswer]) -> Option<
     one.iter().zip(other).position(|(one, other)| !is_same(one, other))
 }
 
-/// Compares two answers or values. A NaN equals nothing, so data that contain a NaN are compared by their
-/// encodings.
+/// Compares two answers, operations or values. The service's `==` is not enough, because it can ignore a
+/// field that clients get in the encoding. It only adds the order in collections of unknown types.
 pub fn is_same<T: Datum>(one: &T, other: &T) -> bool {
-    let encoded = |data| encoding::encode_sorted::<ErasedService, T>(data).ok();
-    one == other || (has_nan(one) && encoded(one) == encoded(other))
+    let encoded = |data| encoding::encode_unordered::<ErasedService, T>(data).ok();
+    // A NaN equals nothing.
+    (one == other || has_nan(one)) && encoded(one) == encoded(other)
 }
 
 #[expect(clippy::eq_op, reason = "only a NaN differs from itself")]
-fn has_nan<T: PartialEq>(data: &T) -> bool {
+pub fn has_nan<T: PartialEq>(data: &T) -> bool {
     data != data
 }

@@ -628,7 +628,7 @@ impl Scripts {
         } else {
             let so_far: Vec<_> = proposal.iter().map(|record| record.decided.op.clone()).collect();
             let decided = self.values.call(path, "decide", op, || value.decide(&so_far, op))?;
-            if decided == *op && old.is_none() {
+            if is_same(&decided, op) && old.is_none() {
                 Arc::clone(sent.operation)
             } else {
                 self.check_storable(path, decided, None, *order)?
@@ -661,8 +661,8 @@ impl Scripts {
         let path = || before.then(Event::Apply(Arc::new(record.clone())));
         let refusal = self.values.call(before, "refusal", op, || ErasedService::refusal(op))?;
         // The client also gets an error if `decide` replaces its operation by the fence.
-        let is_fence = ErasedService::fence().as_ref() == Some(op);
-        if refusal.is_some() || (is_fence && sent.op != *op) {
+        let is_fence = ErasedService::fence().is_some_and(|fence| is_same(&fence, op));
+        if refusal.is_some() || (is_fence && !is_same(&sent.op, op)) {
             let example = || (sent.op.clone(), path());
             self.decisions.declined.entry(sent.kind.clone()).or_insert_with(example);
             return Ok(());

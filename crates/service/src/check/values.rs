@@ -16,7 +16,7 @@ use super::{
     counterexample::{Counterexample, Mistake, short_debug},
     history::{History, Operation, Record, RecordSet, merged},
     properties::{self, NamedProperty},
-    replay::{Event, OpForm, Path, ReplayError, Subject, first_difference, is_same},
+    replay::{Event, OpForm, Path, ReplayError, Subject, first_difference, has_nan, is_same},
     watchdog::watch,
 };
 use crate::dynamic::{
@@ -176,7 +176,7 @@ impl ReachedValue {
     /// Returns whether two values are equal and are stored alike. The service's `==` alone is not enough,
     /// because it can ignore a field, and the search would then drop a value that behaves differently.
     fn has_same_data(&self, other: &Self) -> bool {
-        is_same(&self.value, &other.value) && self.bytes() == other.bytes()
+        (self.value == other.value || has_nan(&self.value)) && self.bytes() == other.bytes()
     }
 
     /// Returns the digest that an audit compares, or `None` if the service opts out of audits.

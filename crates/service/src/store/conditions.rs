@@ -4,7 +4,7 @@
 //! The leader can put several updates into one *proposal*, so a condition must also account for the earlier
 //! updates of that proposal (`so_far`), which are decided but not yet applied.
 
-use super::{Blob, KeyRow, Store, StoreOp};
+use super::{Blob, KeyRow, Store, StoreOp, batch::ValueKind};
 use chinwag_proto::{causal::RequestId, service::Keys, storage::Key};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, num::Wrapping, str::FromStr};
@@ -201,7 +201,7 @@ impl KeyState {
 
     /// Returns the state after an ordered change, which replaces all values that the leader has. Returns
     /// `None` if the change alone does not determine the state, as when it removes an element or changes a
-    /// lock's queue. The condition then fails.
+    /// lock's queue. The leader avoids that case: see [`StoreOp::is_undecidable_after`].
     fn after(change: &StoreOp) -> Option<Self> {
         let present =
             |text: Option<&String>| Self { is_present: true, text: text.cloned(), version: None };
@@ -244,6 +244,35 @@ impl KeyState {
 }
 
 impl StoreOp {
+    /// Returns whether the leader would have to apply an earlier change of its proposal to decide this
+    /// update, because the change leaves some of the values of a key that the update tests.
+    pub(super) fn is_undecidable_after(&self, change: &StoreOp) -> bool {
+        let changes_queue = matches!(change, Self::Lock { .. } | Self::Unlock { .. });
+        let removes_element =
+            matches!(change, Self::Remove { .. } | Self::DeleteField { .. } | Self::Pull { .. });
+        if !changes_queue && !removes_element {
+            return false;
+        }
+
+        // `Store::queue` follows the changes of a queue exactly, so busy locks need no further proposals.
+        let key = change.key();
+        let tests = |condition: &Condition| {
+            condition.key() == key
+                && (removes_element || !matches!(condition, Condition::Holder { .. }))
+        };
+        let adds_to = |own: &StoreOp| {
+            own.key() == key && ValueKind::from_op(own).is_some_and(|kind| kind != ValueKind::Whole)
+        };
+        match self {
+            Self::Batch { conditions, changes } => {
+                conditions.iter().any(tests) || changes.iter().any(adds_to)
+            }
+            Self::CompareAndSet { key: own, .. } => own == key,
+            Self::Lock { key: own, .. } => own == key && removes_element,
+            _ => false,
+        }
+    }
+
     /// Returns the key or prefix that a single change affects. Not meaningful for batches, or for operations
     /// that replicas issue themselves.
     pub(super) fn changed_keys(&self) -> Keys<'_> {

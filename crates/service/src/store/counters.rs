@@ -11,18 +11,33 @@
 //! therefore attached to a few of the folded additions, its *witnesses*: the latest addition that each
 //! replica has accepted. A deletion that has seen the witnesses has seen all other folded additions. It
 //! removes the witnesses, and with them the sum, whether it is applied before or after the fold.
+//!
+//! The sum is exact only if each deletion either precedes the fold, or has seen all or none of its additions.
+//! For that, each [`StoreOp::BeginFolds`] makes the timestamp of the one before it the *floor*. A member
+//! refuses to delete a long or folded counter as of a state that lacks the floor. The leader folds up to a
+//! floor only when the update that has set it is settled. By then, every member refuses such deletions, and
+//! the leader has applied all that they have accepted earlier.
 
-use super::{CollectionStats, Store, StoreOp, ValueKind, collection::Name};
+use super::{
+    CollectionStats, KeyRow, Store, StoreOp, ValueKind, collection::Name, deletions::end_of_prefix,
+};
 use crate::crdt::{Data, Register};
 use chinwag_proto::{
-    causal::{ClientId, RequestId, Serial, Timestamp},
-    service::Timeout,
+    causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
+    service::{Keys, Timeout},
 };
 use serde::{Deserialize, Serialize};
-use std::{cmp::Ordering, collections::BTreeSet, num::Wrapping, ops::Bound};
+use std::{
+    cmp::Ordering,
+    collections::BTreeSet,
+    hash::{Hash, Hasher},
+    mem,
+    num::Wrapping,
+    ops::Bound,
+};
 
-/// An addition is folded only after all members have had it for this time, in milliseconds. Until then, a
-/// client that has read the counter can delete exactly the sum that it has read.
+/// The least age of the floor, in milliseconds. For this time, a client that has read a counter can delete
+/// exactly the sum that it has read.
 ///
 /// It exceeds the default retry window of a minute, because a retried deletion has seen no more than its
 /// first attempt had.
@@ -31,6 +46,10 @@ pub const FOLD_AFTER_MS: u64 = 70_000;
 /// Maximum number of witnesses of a counter. Only retried additions, which have several timestamps, can need
 /// so many. A fold that would exceed the limit leaves its additions in their rows.
 const WITNESSES_MAX: usize = 256;
+
+/// Maximum number of keys in which a late deletion by prefix looks for counters. It is refused if there are
+/// more.
+const PREFIX_KEYS_MAX: usize = 1_024;
 
 /// The name of an addition's row: its time to live in milliseconds, and its update. The time to live is zero
 /// for the additions that never expire, and only these are folded.
@@ -58,18 +77,23 @@ pub(super) struct FoldedSum {
 }
 
 /// Tracks which additions a leader should fold next. This state is local to a replica and lost in a restart.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Hash)]
 pub(super) struct FoldProgress {
-    /// The updates that all members have.
-    settled: Option<Timestamp>,
-    /// The value of `settled` at the last [`StoreOp::BeginFolds`].
-    aging: Option<Timestamp>,
-    /// The value of `settled` at least [`FOLD_AFTER_MS`] ago. The additions that it covers may be folded.
+    /// `None` until the first ordered update after the value was loaded.
+    floors: Option<Floors>,
+    /// The last floor that every member is known to obey. The additions that it covers may be folded.
     old: Option<Timestamp>,
     /// Where the running pass resumes: a key, and the last addition that the pass has read there.
     pass: Option<(String, Option<RequestId>)>,
     /// The position of the last [`StoreOp::BeginFolds`] among the ordered updates.
     position: u64,
+}
+
+/// The timestamps of the last two [`StoreOp::BeginFolds`], or stand-ins for them that are no easier to cover.
+#[derive(Clone, Hash)]
+struct Floors {
+    floor: Timestamp,
+    next: Timestamp,
 }
 
 impl Fold {
@@ -79,13 +103,68 @@ impl Fold {
     }
 }
 
+impl Floors {
+    /// Returns the floors of a value that was loaded with this number of ordered updates. Whoever has seen
+    /// them all has also seen each earlier [`StoreOp::BeginFolds`], and all that it depends on.
+    fn after_load(position: u64) -> Self {
+        let floor = Timestamp::zero(1).with(ReplicaId::SEQUENCER, position);
+        Self { next: floor.clone(), floor }
+    }
+}
+
 impl FoldProgress {
+    /// Notes that the store is about to apply an ordered update with this timestamp.
+    pub fn on_ordered_update(&mut self, ts: &Timestamp) {
+        self.floors.get_or_insert_with(|| Floors::after_load(ts.ordered().saturating_sub(1)));
+    }
+
+    /// Starts a pass if every member now obeys a later floor.
     pub fn on_settled(&mut self, settled: &Timestamp) {
-        self.settled = Some(settled.clone());
+        let Some(Floors { floor, next }) = &self.floors else { return };
+
+        // The floor after a load covers no addition.
+        let covers_additions = floor.counts().any(|count| count > 0);
+        if covers_additions && settled.covers(next) && self.old.as_ref() != Some(floor) {
+            self.old = Some(floor.clone());
+            self.pass.get_or_insert_default();
+        }
     }
 }
 
 impl Store {
+    /// Returns whether a deletion that has `seen` these updates may have seen only a part of a folded sum.
+    pub(super) fn is_late(&self, seen: &Timestamp, applied: &Timestamp) -> bool {
+        let covers_floor = match &self.folding.floors {
+            Some(floors) => seen.covers(&floors.floor),
+            None => seen.covers(&Floors::after_load(applied.ordered()).floor),
+        };
+        !covers_floor && seen.weight() > 0
+    }
+
+    /// Returns whether one of these keys has a folded sum, or can get one from a fold up to the floor.
+    pub(super) fn may_be_folded(&self, keys: Keys<'_>) -> bool {
+        let is_foldable = |row: &KeyRow| {
+            let Some(stats) = &row.stats else { return false };
+            !stats.folded.is_empty() || stats.foldable_rows() > self.limits.counter_rows
+        };
+
+        match keys {
+            Keys::One(key) => self.keys.rows.get(key).is_some_and(|row| is_foldable(&row)),
+            Keys::Prefix(prefix) => {
+                let end = end_of_prefix(prefix).map_or(Bound::Unbounded, Bound::Excluded);
+                let rows = self.keys.rows.range((Bound::Included(prefix.to_owned()), end));
+                rows.enumerate()
+                    .any(|(index, (_, row))| index == PREFIX_KEYS_MAX || is_foldable(&row))
+            }
+        }
+    }
+
+    /// Hashes the state of the folds, which is no part of the value. A search needs it to tell stores apart.
+    #[doc(hidden)]
+    pub fn hash_folds(&self, hasher: &mut impl Hasher) {
+        self.folding.hash(hasher);
+    }
+
     /// Returns the timeout that starts the next pass and, during a pass, an immediate one for its next fold.
     pub(super) fn fold_timeouts(&self) -> Vec<Timeout> {
         if self.long_counters.is_empty() {
@@ -109,16 +188,13 @@ impl Store {
         Some(StoreOp::Fold(Box::new(self.next_fold()?)))
     }
 
-    /// Applies a [`StoreOp::BeginFolds`], which starts a pass if more updates have become old enough to fold.
-    pub(super) fn begin_folds(&mut self, position: u64) {
+    /// Applies a [`StoreOp::BeginFolds`] with this timestamp, which raises the floor.
+    pub(super) fn begin_folds(&mut self, ts: &Timestamp) {
         self.end_finished_pass();
 
-        let folding = &mut self.folding;
-        if folding.aging != folding.old {
-            folding.pass.get_or_insert_default();
-        }
-        folding.old = std::mem::replace(&mut folding.aging, folding.settled.clone());
-        folding.position = position;
+        let Floors { floor, next } = self.folding.floors.as_mut().expect("`apply` has set them");
+        *floor = mem::replace(next, ts.clone());
+        self.folding.position = ts.ordered();
     }
 
     /// Returns the next long counter of the running pass, and the last addition that the pass has read there.
@@ -140,7 +216,7 @@ impl Store {
         let mut additions = key_stats.folded;
         hidden.iter().for_each(|seen| additions.forget(seen));
         let earlier = additions.latest().cloned().unwrap_or_default();
-        let earlier_witnesses = additions.ids().collect();
+        let earlier_witnesses: BTreeSet<_> = additions.ids().collect();
         let mut stats = CollectionStats {
             total: earlier.total,
             version: earlier.version,
@@ -169,7 +245,12 @@ impl Store {
 
         let sum = FoldedSum { total: stats.total, version: stats.version };
         let fold = Fold { key, first, last, old, sum, witnesses: additions.witnesses() };
-        if fold.witnesses.len() > WITNESSES_MAX {
+
+        // A member refuses late deletions only of counters that it sees to be long or folded. Every member
+        // has the additions of this fold, but not the younger ones.
+        let is_long_everywhere =
+            !earlier_witnesses.is_empty() || stats.rows > self.limits.counter_rows;
+        if !is_long_everywhere || fold.witnesses.len() > WITNESSES_MAX {
             // A zero timestamp covers no addition, so this fold only moves the pass forward.
             return Some(Fold {
                 old: Timestamp::zero(1),
@@ -189,7 +270,7 @@ impl Store {
 
         self.change(key, |key_row, collections| {
             let Some(key_stats) = &mut key_row.stats else { return };
-            let mut additions: Register<FoldedSum> = std::mem::take(&mut key_stats.folded);
+            let mut additions: Register<FoldedSum> = mem::take(&mut key_stats.folded);
             let names = (0, *first)..=(0, *last);
             for row in collections.counters.take(key, &mut key_stats.counter, names, old) {
                 additions.append(row.map(|_| FoldedSum::default()));

@@ -107,7 +107,8 @@ impl Store {
                 StoreOp::Unlock { holder, .. } => {
                     queue.places.retain(|place| !place.holder.is_text(holder));
                 }
-                _ if ValueKind::from_op(change).is_some() || change.deleted_prefix().is_some() => {
+                _ if change.deletes_whole() => queue = LockQueue::default(),
+                _ if ValueKind::from_op(change).is_some() => {
                     queue = LockQueue { is_blocked: true, places: Vec::new() };
                 }
                 _ => {}

@@ -9,6 +9,7 @@
 //! | File | Subject |
 //! |---|---|
 //! | `requests.rs` | the operations, queries and answers. Start here |
+//! | `admission.rs` | the updates that a member refuses, because they would lose data |
 //! | `batch.rs`, `conditions.rs` | atomic batches; compare-and-set and the versions of keys |
 //! | `context.rs` | read-modify-write without consensus |
 //! | `collection.rs`, `elements.rs` | the rows of counters, sets, maps and lists, and their pagination |
@@ -18,6 +19,7 @@
 //! | `locks.rs` | locks with leases, and the *places* in their queues |
 //! | `watch.rs` | subscriptions to a prefix; *renewals*, which rewrite an expiring value unchanged |
 
+mod admission;
 mod batch;
 mod collection;
 mod conditions;
@@ -46,10 +48,13 @@ pub use requests::{
 pub use watch::Changes;
 
 use crate::crdt::{Data, Deadlines, Expiry, Place, Register, Timed};
+use admission::writes_on_stored_values;
 use batch::ValueKind;
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
-    service::{AppliedUpdate, Encoding, Keys, Order, Refresh, Service, StaleCopy, Timeout},
+    service::{
+        Admittance, AppliedUpdate, Encoding, Keys, Order, Refresh, Service, StaleCopy, Timeout,
+    },
     storage::{KEY_BYTES_MAX, Table, Tables},
 };
 use collection::{Collection, CollectionStats};
@@ -91,10 +96,10 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 
 /// A map from keys to values of six kinds: text, bytes, counter, set, map and list.
 ///
-/// Keys need not be declared: `Add` creates a counter, and `Insert` creates a set. An operation of another
-/// kind replaces the value that its client had seen. Concurrent writes lose nothing: texts are kept side by
-/// side until a client that has seen them writes again, and all other changes merge. A key whose last element
-/// or text is deleted takes no memory.
+/// Keys need not be declared: `Add` creates a counter, and `Insert` creates a set. A member refuses them if
+/// the key has another kind of value, whereas `Put` replaces any value. Concurrent writes lose nothing: texts
+/// are kept side by side until a client that has seen them writes again, and all other changes merge. A key
+/// whose last element or text is deleted takes no memory.
 ///
 /// Each addition and each element has its own row in a [`Table`], so an operation does not read the other
 /// elements of its key. A deletion of any size takes effect immediately, and
@@ -266,16 +271,19 @@ impl Service for Store {
             check_change(change)
                 .map_err(|reason| format!("change {number} of the batch: {reason}"))?;
         }
-        Ok(())
+        writes_on_stored_values(changes).map(drop)
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
         let renewable = self.renewable(update.op);
+        if Self::order(update.op) != Order::Causal {
+            self.folding.on_ordered_update(update.ts);
+        }
 
         match update.op {
             StoreOp::Expire(expiry) => self.apply_expiry(update.with_op(expiry)),
             StoreOp::Evict(all) => all.iter().for_each(|eviction| self.evict(eviction)),
-            StoreOp::BeginFolds => self.begin_folds(update.ts.ordered()),
+            StoreOp::BeginFolds => self.begin_folds(update.ts),
             StoreOp::Fold(fold) => self.apply_fold(fold),
             _ => {}
         }
@@ -576,11 +584,41 @@ impl Service for Store {
             _ => &[],
         };
 
-        let failed = conditions.iter().find(|condition| !self.holds(so_far, condition));
-        match failed {
-            Some(failed) => StoreOp::Unexpected(failed.key().into()),
+        if let Some(failed) = conditions.iter().find(|condition| !self.holds(so_far, condition)) {
+            return StoreOp::Unexpected(failed.key().into());
+        }
+
+        let writes = writes_on_stored_values(op.changes()).unwrap_or_default();
+        match writes.into_iter().find(|write| self.has_other_kind(so_far, *write)) {
+            Some(write) => StoreOp::Unexpected(write.key.into()),
             None => op.clone(),
         }
+    }
+
+    fn must_follow(op: &StoreOp, earlier: &StoreOp) -> bool {
+        earlier.changes().iter().any(|change| op.is_undecidable_after(change))
+    }
+
+    fn admits(&self, op: &StoreOp, prev: &Timestamp, applied: &Timestamp) -> Admittance {
+        // Only a valid batch has limits on the work.
+        let is_invalid = op.changes().len() > 1 && Self::validate(op).is_err();
+        match Self::order(op) {
+            _ if is_invalid => Admittance::No,
+            Order::Causal => self.admittance(op, prev, applied),
+            Order::Forced | Order::Immediate => Admittance::Yes,
+        }
+    }
+
+    fn explain_failure(op: &StoreOp, declined: Option<&str>) -> Option<String> {
+        match declined {
+            Some(reason) => admission::declined_for_kind(op, reason),
+            None if Self::order(op) == Order::Causal => admission::possible_causes(op),
+            None => None,
+        }
+    }
+
+    fn context(op: &StoreOp) -> Option<&Timestamp> {
+        if let StoreOp::WithContext { context, .. } = op { Some(context.ts()) } else { None }
     }
 
     fn is_decision(op: &StoreOp) -> bool {
@@ -740,6 +778,13 @@ impl Store {
     #[doc(hidden)]
     pub fn with_smallest_steps() -> Self {
         Self { limits: Limits { step_rows: 0, zone_rows: 1, counter_rows: 0 }, ..Self::default() }
+    }
+
+    /// Sets how many rows a step frees or folds, and beyond how many a counter is long. Call this before the
+    /// second addition, and after each load.
+    #[doc(hidden)]
+    pub fn set_limits(&mut self, step_rows: usize, counter_rows: u64) {
+        self.limits = Limits { step_rows, counter_rows, ..self.limits };
     }
 
     /// Applies a single change, which replaces the values that `seen` covers. If `kind` is given, the change

@@ -3,7 +3,7 @@
 
 use super::*;
 use chinwag_proto::{
-    causal::{ClientId, Serial},
+    causal::{ClientId, ReplicaId, Serial},
     storage::{EncodedRows, Rows},
 };
 use std::{
@@ -199,15 +199,16 @@ fn reading_the_first_key_skips_removed_rows() {
     }
 }
 
-/// Reports the first `additions` updates as settled, and applies ticks until they are old enough to fold.
-/// Returns the first fold without applying it.
+/// Raises the floor to the first `additions` updates, and reports that as settled. Returns the first fold
+/// without applying it.
 fn first_fold(store: &mut Store, additions: u64) -> StoreOp {
-    store.settled(&Timestamp::from_iter([additions, additions]));
+    let ts = &Timestamp::from_iter([additions, additions]);
     for _ in 0..2 {
-        assert_eq!(next_fold(store), None, "the additions are young");
         let tick = store.tick(&store.timeouts()).unwrap();
-        with_update(0, 0, &tick, |update| store.apply(update));
+        with_update(0, 0, &tick, |update| store.apply(AppliedUpdate { ts, ..update }));
+        assert_eq!(next_fold(store), None, "a member may still admit a late deletion");
     }
+    store.settled(ts);
     next_fold(store).unwrap()
 }
 
@@ -345,6 +346,19 @@ fn fold_with_too_many_witnesses_only_advances_the_pass() {
     assert_eq!(sum, StoreAnswer::Values(vec![StoreValue::Counter(500)]));
     assert_eq!(store, before);
     assert_eq!(next_fold(&store), None);
+}
+
+#[test]
+fn late_deletion_looks_at_a_limited_number_of_keys() {
+    let admits = |keys, seen| {
+        let store = filled(keys, |number| StoreOp::Put { key: name(number), value: key() });
+        let applied = Timestamp::from_iter([keys]).with(ReplicaId::SEQUENCER, 1);
+        store.admits(&StoreOp::DeleteAll, &applied.with(ReplicaId::SEQUENCER, seen), &applied)
+    };
+
+    let found = [admits(1_024, 0), admits(1_025, 0), admits(1_025, 1)];
+
+    assert_eq!(found, [Admittance::Yes, Admittance::No, Admittance::Yes]);
 }
 
 #[test]

@@ -412,6 +412,13 @@ impl Service for Application {
         }
     }
 
+    fn must_follow(op: &Op, earlier: &Op) -> bool {
+        let (Payload::Store(update), Some(earlier)) = (&op.payload, earlier.as_store_op()) else {
+            return false;
+        };
+        update.must_follow(earlier)
+    }
+
     fn declined(op: &Op) -> Option<Op> {
         Some(Op { tag: op.tag, payload: Payload::Ordered })
     }

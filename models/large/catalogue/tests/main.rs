@@ -6,6 +6,7 @@ mod unreduced;
 mod book;
 mod decomposition;
 mod histories;
+mod members;
 mod model_checkers;
 mod random_walks;
 mod reductions;

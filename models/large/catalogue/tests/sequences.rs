@@ -16,6 +16,8 @@ fn sequences_find_their_seeded_bugs() {
         "tests only the first condition",
         "replaces values that the context lacks",
         "takes the guarded write of a waiter",
+        "grants a batch on another kind",
+        "decides behind a removal",
     ] {
         let DriverBug::Store(bug) = Variant::with_bug(name).driver else {
             panic!("{name:?} is not a bug of the store");

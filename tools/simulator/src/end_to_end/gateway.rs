@@ -146,8 +146,9 @@ impl Gateway {
                 let op = entry.erased();
                 let parse = |text: String| parse_idempotency_key(&text, "", &op, None);
                 let key = key.map(parse).transpose().expect("users send valid keys");
-                let lacks_token =
-                    key.is_some() && !connection.session.has_token_for(&op, request.reuse);
+                let lacks_token = key.is_some()
+                    && (!connection.session.has_token_for(&op, request.reuse)
+                        || connection.session.lacks_context_of(&op));
                 let tokens = if lacks_token { tokens.into_unsuitable() } else { tokens };
                 ApiRequest::Update { op, key, reuse: request.reuse, tokens }
             }
@@ -163,6 +164,10 @@ impl Gateway {
             }
             Some(Preparation::OwnCatchUp(order)) => {
                 connection.submit(cluster, Operation::CatchUp(Some(order), Scope::Site));
+                Stage::CatchingUpAlone
+            }
+            Some(Preparation::Context(context)) => {
+                connection.submit(cluster, Operation::CatchUpWith(context));
                 Stage::CatchingUpAlone
             }
             Some(Preparation::Synchronize) => {

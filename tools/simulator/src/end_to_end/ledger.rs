@@ -17,14 +17,17 @@ use chinwag_models::seeded_bugs::StoreBug;
 use chinwag_node::protocol::{ErasedOp, ErasedService};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Timestamp},
-    service::{AppliedUpdate, Encoding, MigrateFrom, Migrations, Order, Service, Timeout},
+    service::{
+        Admittance, AppliedUpdate, Encoding, MigrateFrom, Migrations, Order, Service, Timeout,
+    },
 };
 use chinwag_service::{
+    crdt::{Data, Map, Register},
     demos::{OrSetOp, Post},
     dynamic::erased,
-    store::{Store, StoreOp},
+    store::{FOLD_AFTER_MS, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use std::fmt;
 
 /// A set of updates, stored as one bit for each tag.
@@ -155,7 +158,27 @@ pub struct Ledger {
     pub value: Application,
     /// The version of the service that has made or migrated the value.
     pub version: u32,
+    /// The additions to [`TOTAL`] that no applied deletion has seen. They are never folded.
+    additions: Map<RequestId, Register<i64>>,
+    /// How often the leader has raised the floor of the folds.
+    floors: u32,
+    /// Whether a fold has been applied.
+    pub has_folded: bool,
 }
+
+/// The key of the store's counter.
+pub const TOTAL: &str = "total";
+
+/// The limits of the store: the rows in one step, and the rows beyond which a counter is long.
+const STORE_LIMITS: (usize, u64) = (1_024, 2);
+
+/// The time after which the leader raises the floor, in place of [`FOLD_AFTER_MS`], which outlasts most runs.
+/// No lease has this duration.
+const FLOOR_AFTER_MS: u64 = 777;
+
+/// How often the leader raises the floor. It must stop, because a run ends with idle replicas, and a blocked
+/// record keeps a counter long forever.
+const FLOORS_MAX: u32 = 40;
 
 impl Ledger {
     /// Returns the content of a value of either version.
@@ -172,6 +195,38 @@ impl Ledger {
         if let Value::Store(store) = &self.value.value { Some(store) } else { None }
     }
 
+    /// Returns whether the counter has exactly the additions that no applied deletion has seen.
+    pub fn has_exact_sum(&self) -> bool {
+        let Some(store) = self.store() else { return true };
+        let amounts = self.additions.iter().flat_map(|(_, amounts)| amounts.values());
+        let expected = amounts.map(|amount| i128::from(*amount)).reduce(|sum, amount| sum + amount);
+
+        store.answer(&StoreQuery::Get(TOTAL.into()))
+            == StoreAnswer::Value(expected.map(StoreValue::Counter))
+    }
+
+    /// Notes the effect that an update of the store must have on the counter.
+    fn count(&mut self, update: AppliedUpdate<'_, StoreOp>) {
+        match update.op {
+            StoreOp::Add { amount, .. } => {
+                self.additions.entry(update, update.id).set(update, *amount)
+            }
+            StoreOp::WithContext { context, changes } if changes[0].key() == TOTAL => {
+                self.additions.forget(context.ts());
+            }
+            StoreOp::BeginFolds => self.floors += 1,
+            StoreOp::Fold(_) => self.has_folded = true,
+            _ => {}
+        }
+    }
+
+    /// Lets the store fold counters that are much shorter than those of a server.
+    fn limit_store(&mut self) {
+        if let Value::Store(store) = &mut self.value.value {
+            store.set_limits(STORE_LIMITS.0, STORE_LIMITS.1);
+        }
+    }
+
     /// Returns the set of the applied updates.
     pub fn applied(&self) -> Tags {
         let mut tags = Tags::default();
@@ -183,9 +238,17 @@ impl Ledger {
 }
 
 /// The service in one of its two versions.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(transparent)]
 pub struct Versioned<const VERSION: u32>(Ledger);
+
+impl<'de, const VERSION: u32> Deserialize<'de> for Versioned<VERSION> {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        let mut ledger = Ledger::deserialize(deserializer)?;
+        ledger.limit_store();
+        Ok(Self(ledger))
+    }
+}
 
 /// The version of all processes before an upgrade. Clients other than subscribers keep it afterwards.
 pub type First = Versioned<1>;
@@ -201,6 +264,9 @@ impl<const VERSION: u32> Default for Versioned<VERSION> {
             is_wrong: false,
             value: Application::default(),
             version: VERSION,
+            additions: Map::default(),
+            floors: 0,
+            has_folded: false,
         })
     }
 }
@@ -257,15 +323,23 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
         }
         self.0.value.apply(AppliedUpdate { op, id, prev, ts, time_ms });
         self.0.value.order.clear();
+        self.0.limit_store();
+        if let Some(op) = update.op.store_op() {
+            self.0.count(update.with_op(op));
+        }
     }
 
     fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Entry>) {
         let AppliedUpdate { op: Entry { op, .. }, id, prev, ts, time_ms } = update;
         self.0.value.merge_duplicate(AppliedUpdate { op, id, prev, ts, time_ms });
+        self.0.additions.merge_duplicate(id, ts);
     }
 
     fn settled(&mut self, everywhere: &Timestamp) {
         self.0.value.settled(everywhere);
+        if let Value::Store(store) = &mut self.0.value.value {
+            store.settled(everywhere);
+        }
     }
 
     fn comparable(&self, applied: &Timestamp) -> Option<impl Serialize> {
@@ -288,7 +362,9 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
     }
 
     fn tick(&self, due: &[Timeout]) -> Option<Entry> {
-        Some(Entry { op: self.0.value.tick(due)?, ..Self::fence()? })
+        let due: Vec<_> =
+            due.iter().map(|due| with_duration(*due, FLOOR_AFTER_MS, FOLD_AFTER_MS)).collect();
+        Some(Entry { op: self.0.value.tick(&due)?, ..Self::fence()? })
     }
 
     fn expiry(&self, now_ms: u64) -> Option<Entry> {
@@ -307,7 +383,33 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
     }
 
     fn timeouts(&self) -> Vec<Timeout> {
-        self.0.value.timeouts()
+        let mut all = self.0.value.timeouts();
+        all.retain(|timeout| timeout.after_ms != FOLD_AFTER_MS || self.0.floors < FLOORS_MAX);
+        all.into_iter()
+            .map(|timeout| with_duration(timeout, FOLD_AFTER_MS, FLOOR_AFTER_MS))
+            .collect()
+    }
+
+    fn admits(&self, entry: &Entry, prev: &Timestamp, applied: &Timestamp) -> Admittance {
+        let Payload::Store(StoreUpdate { op, bug }) = &entry.op.payload else {
+            return Admittance::Yes;
+        };
+        if *bug == Some(StoreBug::AdmitsEverything) {
+            return Admittance::Yes;
+        }
+        self.0.store().unwrap_or(&Store::default()).admits(op, prev, applied)
+    }
+
+    fn explain_failure(entry: &Entry, declined: Option<&str>) -> Option<String> {
+        Store::explain_failure(entry.store_op()?, declined)
+    }
+
+    fn context(entry: &Entry) -> Option<&Timestamp> {
+        Store::context(entry.store_op()?)
+    }
+
+    fn must_follow(entry: &Entry, earlier: &Entry) -> bool {
+        Application::must_follow(&entry.op, &earlier.op)
     }
 
     fn refusal(decided: &Entry) -> Option<String> {
@@ -339,6 +441,11 @@ impl<const VERSION: u32> MigrateFrom<First> for Versioned<VERSION> {
     fn migrate_answer(new: Self::Answer) -> Option<Self::Answer> {
         Some(new)
     }
+}
+
+/// Returns a timeout with the duration `to_ms` in place of `from_ms`. Any other duration stays.
+fn with_duration(timeout: Timeout, from_ms: u64, to_ms: u64) -> Timeout {
+    if timeout.after_ms == from_ms { Timeout { after_ms: to_ms, ..timeout } } else { timeout }
 }
 
 /// Returns the update with this tag.

@@ -135,6 +135,8 @@ settings! {
     holders: 0..=3;
     /// The number of HTTP servers that run inside a member, and reach the cluster only through that member.
     member_apis: 0..=3;
+    /// Whether users of the store add to a counter, and write with old contexts of other sessions.
+    counters: 0..=1;
     /// The number of programs that write to the store in bursts, each with a session of its own.
     writers: 0..=3;
     /// The number of programs whose tasks share one session, and so keep several requests open.

@@ -96,7 +96,7 @@ impl Shrinker {
 
     /// Tries the simplest value of each setting, and then an earlier end of the faults.
     fn simplify_settings(&mut self) {
-        const SIMPLER: [(&str, u64); 21] = [
+        const SIMPLER: [(&str, u64); 22] = [
             ("rate", 0),
             ("loss", 0),
             ("duplicate", 0),
@@ -112,6 +112,7 @@ impl Shrinker {
             ("subscribers", 0),
             ("holders", 0),
             ("member_apis", 0),
+            ("counters", 0),
             ("writers", 0),
             ("shared_clients", 0),
             ("ordered", 0),

@@ -186,13 +186,15 @@ pub enum ApiRequest {
 }
 
 /// The step that a session must complete before it sends a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Preparation {
     /// [`Operation::CatchUp`] with the site, or the result of a [`SharedCatchUp`]. The request is an update
     /// of this order, or a query for `None`.
     SharedCatchUp(Option<Order>),
     /// [`Operation::CatchUp`] with the site, for a session with tokens. No other request may wait for it.
     OwnCatchUp(Order),
+    /// [`Operation::CatchUpWith`] this context, so that the token for an update with a key covers it.
+    Context(Timestamp),
     /// [`Operation::Synchronize`].
     Synchronize,
 }
@@ -206,6 +208,13 @@ impl ApiRequest {
         match self {
             Self::Query { is_fresh: true, .. } => Some(Preparation::Synchronize),
             Self::Query { tokens: TokenSource::None, .. } => Some(Preparation::SharedCatchUp(None)),
+            Self::Update { op, key: Some(_), tokens, .. }
+                if *tokens != TokenSource::Header
+                    && let Some(context) = ErasedService::context(op)
+                    && context.weight() > 0 =>
+            {
+                Some(Preparation::Context(context.clone()))
+            }
             Self::Update { op, tokens: TokenSource::None, .. } => {
                 Some(Preparation::SharedCatchUp(Some(ErasedService::order(op))))
             }
@@ -276,6 +285,6 @@ mod tests {
 
         let shared = Some(Preparation::SharedCatchUp(Some(Order::Causal)));
         let own = Some(Preparation::OwnCatchUp(Order::Causal));
-        assert_eq!(found, [shared, own, own]);
+        assert_eq!(found, [shared, own.clone(), own]);
     }
 }

@@ -71,6 +71,8 @@ pub(super) struct Attempts {
     dependency_check_at: Duration,
     /// After a refusal by an isolated replica: until when the update waits for a member with a quorum.
     quorum_awaited_until: Option<Duration>,
+    /// After the service of a replica has refused the update: until when the other copies are awaited.
+    copies_awaited_until: Option<Duration>,
 }
 
 /// The copies of a request that one replica got.
@@ -112,6 +114,7 @@ impl Attempts {
             allowance: Duration::ZERO,
             dependency_check_at,
             quorum_awaited_until: None,
+            copies_awaited_until: None,
         }
     }
 
@@ -274,6 +277,10 @@ impl Attempts {
         if now < self.retry_at? {
             return None;
         }
+        if self.copies_awaited_until.is_some() {
+            self.retry_at = None;
+            return None;
+        }
 
         debug!(id = %self.id, round = self.rounds, "retrying a request after a timeout");
         self.retry_at = None;
@@ -379,7 +386,10 @@ impl Attempts {
     pub fn on_refusal(&mut self, replica: Contact, reason: Refusal) {
         self.check.on_refusal();
         self.refusals += 1;
-        self.last_refusal = Some(reason);
+        // The refusal by the service stays the reason, whatever becomes of the other copies.
+        if self.copies_awaited_until.is_none() {
+            self.last_refusal = Some(reason);
+        }
         self.round.retain(|selected| *selected != replica);
         if let Some(copies) = self.sent.get_mut(&replica) {
             copies.refused += 1;
@@ -391,6 +401,12 @@ impl Attempts {
     pub fn await_quorum(&mut self, until: Duration) {
         self.quorum_awaited_until = Some(until);
         self.retry_at = Some(until);
+    }
+
+    /// Suspends retries until this time, at which the update fails. It succeeds or has no effect if the
+    /// replicas that already have a copy answer earlier.
+    pub fn await_other_copies(&mut self, until: Duration) {
+        self.retry_at = Some(*self.copies_awaited_until.get_or_insert(until));
     }
 
     /// Returns whether the update waits for a member with a quorum, and this one has not refused it.
@@ -408,6 +424,7 @@ impl Attempts {
     pub fn forget_refusals(&mut self) {
         self.refusals = 0;
         self.last_refusal = None;
+        self.copies_awaited_until = None;
     }
 
     /// Records that the reply does not fit the types of this program.
@@ -418,6 +435,11 @@ impl Attempts {
     /// Records that the answer is too large to be sent, unless an earlier reply was unusable too.
     pub fn on_oversized_reply(&mut self, bytes: u64) {
         self.bad_reply.get_or_insert(ClientError::AnswerTooLarge { bytes });
+    }
+
+    /// Returns whether [`Attempts::await_other_copies`] has ended the retries.
+    pub fn awaits_other_copies(&self) -> bool {
+        self.copies_awaited_until.is_some()
     }
 
     /// Returns the number of refusals since the last [`Attempts::forget_refusals`].
@@ -445,9 +467,13 @@ impl Attempts {
 
     /// Returns whether the request should fail before its deadline, because retries would be refused too, or
     /// the reply is unusable.
-    pub fn is_hopeless(&self, directory: &ReplicaDirectory) -> bool {
+    pub fn is_hopeless(&self, now: Duration, directory: &ReplicaDirectory) -> bool {
         if self.bad_reply.is_some() {
             return true;
+        }
+        // Members know different concurrent updates, so a refusal speaks only for its own copy.
+        if let Some(until) = self.copies_awaited_until {
+            return now >= until || !self.may_be_recorded();
         }
         let Some(refusal) = self.last_refusal else { return false };
 

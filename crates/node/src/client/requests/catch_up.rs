@@ -71,6 +71,9 @@ pub(super) struct CatchUp {
     scope: Scope,
     /// The updates that the session had seen when the catch-up began.
     seen: Timestamp,
+    /// The updates that the next one is meant to replace. The catch-up lasts until a member has applied them,
+    /// however late it is, and needs no others.
+    context: Option<Timestamp>,
     began_at: Duration,
     /// The catch-up is late two round trips after this time. They are not included, because their length may
     /// be unknown at the beginning.
@@ -163,6 +166,7 @@ impl CatchUp {
             next_request,
             scope,
             seen,
+            context: None,
             began_at: cx.now,
             late_at_min: cx.now + cx.setup.retry_after,
             ask_at: cx.now,
@@ -179,6 +183,18 @@ impl CatchUp {
             Scope::Nearest => catch_up.likely_receiver(cx.replicas),
         };
         catch_up
+    }
+
+    /// Begins a catch-up for a causal update with this context, whose updates can be at any member.
+    pub fn with_context(cx: &mut SessionParts<'_>, seen: Timestamp, context: Timestamp) -> Self {
+        Self {
+            context: Some(context),
+            ..Self::begin(cx, Some(Order::Causal), Scope::Cluster, seen)
+        }
+    }
+
+    pub fn context(&self) -> Option<&Timestamp> {
+        self.context.as_ref()
     }
 
     /// Returns when to call [`CatchUp::poll`] again, unless a status arrives earlier.
@@ -407,6 +423,9 @@ impl CatchUp {
 
     /// Returns whether the target can be fixed without waiting for further statuses.
     fn has_enough_statuses(&self, replicas: &Replicas) -> bool {
+        if self.context.is_some() {
+            return true;
+        }
         if self.scope == Scope::Nearest {
             // One replica is enough, unless it is in such trouble that another one may be better.
             for (_, status) in replicas.statuses() {
@@ -466,6 +485,8 @@ impl CatchUp {
                 continue;
             }
             match self.scope {
+                // `rank` looks for the context.
+                _ if self.context.is_some() => {}
                 Scope::Cluster => updates.merge(&status.replica_ts),
                 // Leave out updates that are logged but not applied, because they wait for another site or
                 // for a crashed member.
@@ -571,6 +592,13 @@ impl CatchUp {
     ) -> Option<Rank> {
         if !self.may_serve(replicas, replica) || status.cannot_get(&self.seen) {
             return None;
+        }
+        if let Some(context) = &self.context {
+            let mut seen_afterwards = self.seen.clone();
+            seen_afterwards.merge(&status.value_ts);
+            if !seen_afterwards.covers(context) {
+                return None;
+            }
         }
         // A replica that is recovering drops updates. If it needs a snapshot, it drops queries too.
         if status.recovering && (self.is_for_update() || status.needs_snapshot) {

@@ -66,9 +66,11 @@ pub(in crate::client) struct Dispatcher {
     attempts: AttemptsTable,
     /// The number of requests so far.
     submitted: u64,
-    /// The error of the last update whose period became too old while its outcome was unknown. It is kept
-    /// until a flush reports it.
-    expired: Option<ClientError>,
+    /// The abandoned updates other than fences, by number. A flush answers for their outcomes.
+    abandoned: BTreeSet<u64>,
+    /// The first bad end of an update whose caller was not told that it had no effect. It is kept until a
+    /// flush reports it.
+    failure: Option<ClientError>,
     completions: VecDeque<Completion>,
 }
 
@@ -94,7 +96,8 @@ impl Dispatcher {
             owners: BTreeMap::new(),
             attempts: AttemptsTable::default(),
             submitted: 0,
-            expired: None,
+            abandoned: BTreeSet::new(),
+            failure: None,
             completions: VecDeque::new(),
         }
     }
@@ -224,7 +227,8 @@ impl Dispatcher {
         self.front_end.on_period(&mut self.state, period);
 
         self.attempts = AttemptsTable::default();
-        self.expired = None;
+        self.abandoned.clear();
+        self.failure = None;
     }
 
     /// Advances to the period that a replica has reported, and renews the updates that are not sent yet.
@@ -314,19 +318,15 @@ impl Dispatcher {
     }
 
     /// Lets a flush wait for the oldest abandoned update. Returns false if there is none.
-    ///
-    /// `fence` is that of the service. It has no effect, so its outcome is not worth waiting for.
-    pub(super) fn await_abandoned(&mut self, id: OperationId, fence: Option<&ErasedOp>) -> bool {
+    pub(super) fn await_abandoned(&mut self, id: OperationId) -> bool {
         if self.number_of(id).is_some() {
             // The operation still waits for the update that an earlier call has given it.
             return true;
         }
 
-        let oldest = self.state.in_flight.iter().find(|(number, sent)| {
-            let is_fence = matches!(&sent.request, Request::Update(op) if Some(op) == fence);
-            self.has_no_owner(**number) && !is_fence
-        });
-        let Some((&number, _)) = oldest else { return false };
+        let is_free =
+            |number: &&u64| self.abandoned.contains(number) && self.has_no_owner(**number);
+        let Some(&number) = self.state.in_flight.keys().find(is_free) else { return false };
 
         self.owners.insert(number, id);
         if let Some(attempts) = self.attempts.get_mut(number) {
@@ -372,34 +372,61 @@ impl Dispatcher {
         }
 
         let number = self.number_of(id)?;
-        let attempts = &self.attempts[&number];
-        let missing = cx.replicas.missing_dependencies(&self.state.in_flight[&number].prev);
-        let error = if self.is_query(number) {
-            attempts.query_error(missing)
-        } else {
-            attempts.update_error(self.is_ordered(number), missing)
-        };
-
-        // An expired update is not retried, so a later flush would find nothing to wait for. It must still
-        // report that the outcome is unknown.
-        if attempts.has_expired() && !error.had_no_effect() {
-            self.expired = Some(error.clone());
-        }
-
+        let error = self.error_of(cx, number);
         let must_retry = self.must_retry(id);
         debug!(id = %self.id(number), keeps_retrying = must_retry, "stopped waiting for a request");
         self.owners.remove(&number);
+
+        // A fence has no effect, so its outcome is not worth a flush's wait.
+        let fence = cx.setup.codec.service.fence();
+        let is_fence = self.op(number) == fence.as_ref();
+        if !error.had_no_effect() && !is_fence {
+            self.abandoned.insert(number);
+        }
+
         if must_retry && let Some(attempts) = self.attempts.get_mut(number) {
             attempts.abandon();
         } else {
+            self.note_end(number, &error);
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
         Some(error)
     }
 
-    /// Returns the error of an update that the session has stopped retrying, because its period is too old.
-    pub(super) fn take_expired(&mut self) -> Option<ClientError> {
-        self.expired.take()
+    /// Returns the error of a request in flight, if it ended now.
+    fn error_of(&self, cx: &SessionParts<'_>, number: u64) -> ClientError {
+        let attempts = &self.attempts[&number];
+        let missing = cx.replicas.missing_dependencies(&self.state.in_flight[&number].prev);
+        let Some(op) = self.op(number) else { return attempts.query_error(missing) };
+
+        match attempts.update_error(self.is_ordered(number), missing) {
+            // The operation has passed our own validation, so the reason lies in the replica's data.
+            ClientError::Refused(Refusal::Invalid)
+                if let Some(reason) = ErasedService::explain_failure(op, None) =>
+            {
+                ClientError::Invalid(reason)
+            }
+            error => error,
+        }
+    }
+
+    /// Notes that a request is no longer retried. If it was abandoned, a flush must report its `error`.
+    fn note_end(&mut self, number: u64, error: &ClientError) {
+        if self.abandoned.remove(&number) {
+            self.failure.get_or_insert_with(|| error.clone());
+        }
+    }
+
+    /// Returns the first bad end of an abandoned update since the last call.
+    pub(super) fn take_failure(&mut self) -> Option<ClientError> {
+        self.failure.take()
+    }
+
+    /// Stops retrying an abandoned update, because it would block all later requests forever.
+    fn stop_retrying(&mut self, cx: &mut SessionParts<'_>, id: RequestId) {
+        let number = id.serial.number;
+        self.note_end(number, &self.error_of(cx, number));
+        self.retract(cx, id);
     }
 
     /// Cancels an update whose caller has given up. If a flush waits for it, that flush needs another call of
@@ -410,6 +437,7 @@ impl Dispatcher {
         if was_abandoned || self.has_no_owner(number) {
             debug!(%id, "stopped retrying an update");
             self.owners.remove(&number);
+            self.abandoned.remove(&number);
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
     }
@@ -469,6 +497,11 @@ impl Dispatcher {
             // The answer may come from the wrong replica. The query is sent again once the session knows the
             // configuration.
             Message::QueryReply { .. } if cx.replicas.is_route_unsure() => {}
+            Message::UpdateReply { id, ts, decided: Some(decided) }
+                if let Some(reason) = reason_to_decline(&decided) =>
+            {
+                self.on_declined(cx, replica, id, ts, reason);
+            }
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
                 debug!(%id, peer = cx.replicas.address(replica).map(display), "a replica answered a request");
                 self.measure_reply(cx, replica, id);
@@ -482,7 +515,7 @@ impl Dispatcher {
         }
     }
 
-    /// Handles the reply of a replica with a later version of the service, which has declined an update.
+    /// Handles the reply to an update that the leader has declined.
     pub fn on_declined(
         &mut self,
         cx: &mut SessionParts<'_>,
@@ -491,11 +524,19 @@ impl Dispatcher {
         ts: Timestamp,
         reason: String,
     ) {
+        let op = self.op(id.serial.number);
+        let explained = op.and_then(|op| ErasedService::explain_failure(op, Some(&reason)));
+        let error = ClientError::Declined(explained.unwrap_or(reason));
+
         // For the protocol, the update ends like any other. Only the result for its owner differs.
         let earlier = self.completions.len();
+        let was_abandoned = self.abandoned.contains(&id.serial.number);
         self.on_message(cx, sender, Message::UpdateReply { id, ts, decided: None });
         if let Some(completion) = self.completions.get_mut(earlier) {
-            completion.result = Err(ClientError::Declined(reason));
+            completion.result = Err(error.clone());
+        }
+        if was_abandoned && !self.abandoned.contains(&id.serial.number) {
+            self.failure.get_or_insert(error);
         }
     }
 
@@ -613,12 +654,7 @@ impl Dispatcher {
         let number = id.serial.number;
         let has_no_owner = self.has_no_owner(number);
         if has_no_owner && has_expired {
-            // The update would block all later requests forever.
-            let refused = Some(reason);
-            let is_ordered = self.is_ordered(number);
-            self.expired =
-                Some(ClientError::OutcomeUnknown { id, is_ordered, refused, missing: None });
-            self.retract(cx, id);
+            self.stop_retrying(cx, id);
             return;
         }
 
@@ -658,8 +694,9 @@ impl Dispatcher {
             // Only new statuses can show whether any replica can get the dependencies.
             cx.replicas.request_dependency_check();
         } else if has_no_owner && attempts.is_refused_permanently() {
-            // The update would block all later requests forever.
-            self.retract(cx, id);
+            self.stop_retrying(cx, id);
+        } else if reason == Refusal::Invalid || attempts.awaits_other_copies() {
+            attempts.await_other_copies(cx.now + copies_awaited_for(cx));
         } else if reason == Refusal::NoQuorum && !attempts.may_be_recorded() {
             // So far the update is certain to have no effect. A copy to a silent member would spoil that.
             attempts.await_quorum(cx.search_quorum());
@@ -884,20 +921,17 @@ impl Dispatcher {
 
     /// Turns an event of the protocol into the result of the operation that waits for it, if any.
     fn complete(&mut self, event: Event) {
-        let (id, result) = match event {
+        let (id, output) = match event {
             Event::Acknowledged { id, ts, decided } => {
-                let result = match decided.as_ref().and_then(reason_to_decline) {
-                    Some(reason) => Err(ClientError::Declined(reason)),
-                    None => Ok(Output::Acknowledged(Acknowledged { id, ts, outcome: decided })),
-                };
-                (id, result)
+                (id, Output::Acknowledged(Acknowledged { id, ts, outcome: decided }))
             }
-            Event::Answered { id, answer, ts } => (id, Ok(Output::Answer { id, answer, ts })),
+            Event::Answered { id, answer, ts } => (id, Output::Answer { id, answer, ts }),
             Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => return,
         };
 
+        self.abandoned.remove(&id.serial.number);
         if let Some(owner) = self.owners.remove(&id.serial.number) {
-            self.completions.push_back(Completion::new(owner, result));
+            self.completions.push_back(Completion::new(owner, Ok(output)));
         }
     }
 
@@ -925,6 +959,14 @@ impl Dispatcher {
         !self.owners.contains_key(&number)
     }
 
+    /// Returns the operation of an update in flight.
+    fn op(&self, number: u64) -> Option<&ErasedOp> {
+        match &self.state.in_flight.get(&number)?.request {
+            Request::Update(op) | Request::Independent(op) => Some(op),
+            Request::Query(_) | Request::Tell { .. } => None,
+        }
+    }
+
     fn is_query(&self, number: u64) -> bool {
         let Some(sent) = self.state.in_flight.get(&number) else { return false };
         matches!(sent.request, Request::Query(_))
@@ -943,13 +985,23 @@ pub(super) fn is_ordered(request: &Request) -> bool {
 
 /// Returns whether a request should fail now instead of at its deadline.
 fn is_hopeless(cx: &SessionParts<'_>, attempts: &Attempts) -> bool {
-    if attempts.is_hopeless(cx.replicas.directory()) || attempts.has_found_no_quorum(cx.now) {
+    if attempts.is_hopeless(cx.now, cx.replicas.directory()) || attempts.has_found_no_quorum(cx.now)
+    {
         return true;
     }
 
     // A session that is pinned to one replica has no other to try. But missing dependencies may still arrive.
     let is_bound = cx.replicas.route() != Route::Fastest;
-    is_bound && attempts.refusals() > 0 && !attempts.lacks_dependencies()
+    is_bound
+        && attempts.refusals() > 0
+        && !attempts.lacks_dependencies()
+        && !attempts.awaits_other_copies()
+}
+
+/// Returns how long to wait for the other copies of an update that the service has refused. Their replicas
+/// may first have to pull its dependencies.
+fn copies_awaited_for(cx: &SessionParts<'_>) -> Duration {
+    cx.setup.retry_after + cx.replicas.longest_round_trip() * 2
 }
 
 /// Returns whether a refused request may go to the next replica without waiting for its timer. This is

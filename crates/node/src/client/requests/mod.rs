@@ -141,8 +141,10 @@ enum Kind {
     Persistent,
     /// The preparation of a fresh read, which reports only whether it has succeeded.
     Fence,
-    /// A wait for all abandoned updates.
+    /// A wait for all abandoned updates, which fails unless they have taken effect.
     Flush,
+    /// A wait for all abandoned updates, which leaves their failures to the next flush.
+    Drain,
     /// A round of status requests, which extends its deadline for network latency by itself.
     Status,
 }
@@ -159,6 +161,8 @@ enum Task {
     Send(Request),
     /// Catch up for an update of this order, or for a query if it is `None`.
     CatchUp { order: Option<Order>, scope: Scope },
+    /// Catch up until the session has seen these updates.
+    CatchUpWith(Timestamp),
     /// Catch up with the whole cluster, and then send a fence.
     Synchronize,
     /// Wait for the abandoned updates.
@@ -411,6 +415,21 @@ impl Requests {
         self.enqueue(cx, id, Task::CatchUp { order, scope }, Kind::Plain, Some(cx.deadline()))
     }
 
+    /// Queues a catch-up with the updates in the context of a causal update.
+    pub fn submit_catch_up_with(
+        &mut self,
+        cx: &SessionParts<'_>,
+        id: OperationId,
+        context: Timestamp,
+    ) -> Result<(), ClientError> {
+        self.enqueue(cx, id, Task::CatchUpWith(context), Kind::Plain, Some(cx.deadline()))
+    }
+
+    /// Returns the context of an update, if the session has not seen all of it.
+    pub fn missing_context<'a>(&self, op: &'a ErasedOp) -> Option<&'a Timestamp> {
+        ErasedService::context(op).filter(|context| !self.seen().covers(context))
+    }
+
     /// Queues the preparation of a fresh read.
     pub fn submit_synchronize(
         &mut self,
@@ -427,6 +446,15 @@ impl Requests {
         id: OperationId,
     ) -> Result<(), ClientError> {
         self.enqueue(cx, id, Task::Flush, Kind::Flush, Some(cx.deadline()))
+    }
+
+    /// Queues a wait for the abandoned updates that does not report how they have ended.
+    pub fn submit_drain(
+        &mut self,
+        cx: &SessionParts<'_>,
+        id: OperationId,
+    ) -> Result<(), ClientError> {
+        self.enqueue(cx, id, Task::Flush, Kind::Drain, Some(cx.deadline()))
     }
 
     /// Queues a round of status requests to these replicas, or to all if it is `None`. The round ends after
@@ -535,7 +563,7 @@ impl Requests {
     pub fn advance(&mut self, cx: &mut SessionParts<'_>) {
         while let Some(Completion { id, result, .. }) = self.dispatcher.poll_completion() {
             // A flush continues, because there can be further abandoned updates.
-            if self.open[&id].kind != Kind::Flush {
+            if !matches!(self.open[&id].kind, Kind::Flush | Kind::Drain) {
                 self.complete(id, result);
             }
         }
@@ -544,7 +572,7 @@ impl Requests {
         loop {
             self.release_held(cx);
             self.run_queue(cx);
-            self.run_flushes(cx);
+            self.run_flushes();
             self.refuse_held_without_quorum(cx);
 
             self.add_allowances(cx);
@@ -657,6 +685,14 @@ impl Requests {
                 self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.verifier))));
                 Ok(Progress::LeftQueue)
             }
+            Task::CatchUpWith(ref context) => {
+                if !self.poll_context(cx, context)? {
+                    return Ok(Progress::Waits(task));
+                }
+
+                self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.verifier))));
+                Ok(Progress::LeftQueue)
+            }
             Task::Synchronize => self.run_synchronize(cx, id),
             Task::Flush => {
                 self.flushes.push_back(id);
@@ -677,18 +713,28 @@ impl Requests {
     }
 
     /// Lets the first flush wait for an abandoned update, or ends all flushes if there is none.
-    fn run_flushes(&mut self, cx: &SessionParts<'_>) {
-        while let Some(&id) = self.flushes.front() {
-            let fence = ordered_fence(cx.setup.codec.service);
-            if self.dispatcher.await_abandoned(id, fence.as_ref()) {
-                return;
-            }
+    fn run_flushes(&mut self) {
+        let Some(&first) = self.flushes.front() else { return };
+        if self.dispatcher.await_abandoned(first) {
+            return;
+        }
 
-            // An update that became too old to be retried has kept its unknown outcome.
-            self.flushes.pop_front();
-            match self.dispatcher.take_expired() {
-                Some(error) => self.complete(id, Err(error)),
-                None => self.complete(id, Ok(Output::Done)),
+        let has_flush = self.flushes.iter().any(|id| self.open[id].kind == Kind::Flush);
+        if has_flush && let Some(error) = self.dispatcher.take_failure() {
+            self.fail_flushes(&error);
+        }
+        for id in std::mem::take(&mut self.flushes) {
+            self.complete(id, Ok(Output::Done));
+        }
+    }
+
+    /// Ends all flushes with the error of an update for which they have all waited.
+    fn fail_flushes(&mut self, error: &ClientError) {
+        for id in std::mem::take(&mut self.flushes) {
+            if self.open[&id].kind == Kind::Flush {
+                self.complete(id, Err(error.clone()));
+            } else {
+                self.flushes.push_back(id);
             }
         }
     }
@@ -770,6 +816,15 @@ impl Requests {
         let order = ErasedService::order(op);
         let kind = self.open[&id].kind;
 
+        // An update replaces only what both its context and its dependencies cover.
+        let missing_context = self.missing_context(op);
+        #[cfg(feature = "seeded-bugs")]
+        let missing_context = missing_context
+            .filter(|_| !crate::seeded_bugs::RuntimeSwitch::IgnoresContext.is_active());
+        if let Some(context) = missing_context {
+            return self.poll_context(cx, context);
+        }
+
         // The first update of a session catches up with the whole site. Once that has begun, it continues
         // even if the session sees something meanwhile.
         let needs_site = match &self.catch_up {
@@ -815,6 +870,27 @@ impl Requests {
         }
 
         self.poll_catch_up(cx, Some(order), Scope::Nearest)
+    }
+
+    /// Begins or continues the search for a member that has applied the updates in a context. Returns whether
+    /// the session has now seen them.
+    ///
+    /// The session never adopts the context itself. Nobody has signed it, and a number that is too high would
+    /// block all later requests.
+    fn poll_context(
+        &mut self,
+        cx: &mut SessionParts<'_>,
+        context: &Timestamp,
+    ) -> Result<bool, ClientError> {
+        let seen = &self.dispatcher.state().ts;
+        self.catch_up
+            .get_or_insert_with(|| CatchUp::with_context(cx, seen.clone(), context.clone()));
+
+        let Some(applied) = self.find_latest(cx, Some(Order::Causal), Scope::Cluster)? else {
+            return Ok(false);
+        };
+        self.depend_on(cx, &applied);
+        Ok(true)
     }
 
     /// Begins or continues a catch-up for an update of this order, or for a query if it is `None`. Returns
@@ -1008,9 +1084,12 @@ impl Requests {
             }
 
             // The catch-up belongs to the first operation, and ends with it.
-            if index == 0 && self.catch_up.is_some() {
-                self.catch_up = None;
-                error = match cx.replicas.missing_dependencies(self.seen()) {
+            if index == 0
+                && let Some(catch_up) = self.catch_up.take()
+            {
+                let mut needed = self.seen().clone();
+                catch_up.context().inspect(|context| needed.merge(context));
+                error = match cx.replicas.missing_dependencies(&needed) {
                     Some(missing) => ClientError::DependencyUnavailable(missing),
                     None => ClientError::TimedOut { tried: Vec::new() },
                 };
@@ -1020,16 +1099,19 @@ impl Requests {
         // If the operation has a request in the dispatcher, the dispatcher's error takes precedence, because
         // only that error says whether the request may still take effect.
         let sent_to = self.dispatcher.destinations(id);
+        let keeps_retrying = self.dispatcher.must_retry(id);
         if let Some(request_error) = self.dispatcher.give_up(cx, id) {
             error = request_error;
+            // The update has ended. This flush reports its failure or an earlier one, so the next need not.
+            if kind == Kind::Flush && !keeps_retrying {
+                error = self.dispatcher.take_failure().unwrap_or(error);
+                self.fail_flushes(&error);
+            }
         }
 
         if error.had_no_effect() {
             // A missing address explains the failure better than a timeout does.
             error = cx.replicas.address_error().unwrap_or(error);
-        } else if kind == Kind::Flush {
-            // This flush reports an unknown outcome, so the next one need not report it again.
-            self.dispatcher.take_expired();
         }
         self.finish(Completion { id, result: Err(error), sent_to });
     }

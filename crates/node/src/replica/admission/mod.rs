@@ -11,6 +11,7 @@
 //! out the decisions, and `waiting.rs` limits the memory of waiting requests. *Ordered* updates go through
 //! consensus, and an *immediate* one is also ordered against all causal updates (`src/ordered/mod.rs`).
 
+mod held;
 mod waiting;
 
 use super::{
@@ -24,8 +25,9 @@ use chinwag_proto::{
     Refusal, Sender,
     causal::RequestId,
     node::UpdateClass,
-    service::{Order, Service, ServicePanic},
+    service::{Admittance, Order, Service, ServicePanic, Unanswered},
 };
+use held::HeldUpdates;
 use tracing::debug;
 use waiting::{WaitingQueries, WaitingUpdates};
 
@@ -45,6 +47,7 @@ const BLOCKED_RECORDS_FACTOR: usize = 20;
 pub(super) struct Admission {
     queries: WaitingQueries,
     updates: WaitingUpdates,
+    pub held: HeldUpdates,
 }
 
 /// A message from a client or a verified peer.
@@ -71,6 +74,8 @@ pub(super) enum Decision {
     Accept,
     /// The client of this request gets a refusal.
     Refuse(RequestId, Denial),
+    /// The update is among the [`HeldUpdates`], and the host must pull its dependencies.
+    Hold,
     /// The message counts as lost.
     Drop(DropReason),
 }
@@ -162,6 +167,11 @@ impl Admission {
         if let Some(denial) = denial {
             return refuse(denial);
         }
+        if let Message::Update(update) = message
+            && let Some(decision) = self.ask_service(&cx.machine, envelope, update)
+        {
+            return Ok(decision);
+        }
 
         if !self.make_room(cx, envelope, message) {
             return refuse(Refusal::Overloaded.into());
@@ -171,6 +181,26 @@ impl Admission {
             return refuse(Refusal::DiskFull.into());
         }
         Ok(Decision::Accept)
+    }
+
+    /// Asks the service whether an update may be recorded. Returns `None` if so.
+    fn ask_service(
+        &mut self,
+        machine: &StateMachine,
+        envelope: Envelope<'_>,
+        update: &Update,
+    ) -> Option<Decision> {
+        let Envelope { now, from, bytes, .. } = envelope;
+        let reason = match machine.node().admits(machine.durable(), update) {
+            Ok(Admittance::Yes) => return None,
+            Ok(Admittance::Wait) if self.held.hold(now, update.id, &update.prev, from, bytes) => {
+                return Some(Decision::Hold);
+            }
+            Ok(Admittance::Wait) => Refusal::MissingDependency,
+            Ok(Admittance::No) | Err(Unanswered::Panicked(_)) => Refusal::Invalid,
+            Err(Unanswered::Unreadable) => Refusal::Damaged,
+        };
+        Some(Decision::Refuse(update.id, reason.into()))
     }
 
     /// Reserves room for a request if it has to wait. Returns false if it gets none.
@@ -363,7 +393,7 @@ mod tests {
             match self.admission.check(&mut self.parts, &candidate, &self.lifecycle).unwrap() {
                 Decision::Accept => None,
                 Decision::Refuse(_, denial) => Some(denial),
-                Decision::Drop(reason) => panic!("the update was dropped: {reason:?}"),
+                other => panic!("the update got no reply: {other:?}"),
             }
         }
     }

@@ -38,8 +38,8 @@ use crate::dynamic::ValueDigest;
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
     service::{
-        AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Refresh, Samples, Service,
-        StaleCopy, Timeout,
+        Admittance, AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Refresh, Samples,
+        Service, StaleCopy, Timeout,
     },
     storage::{
         Tables,
@@ -259,6 +259,22 @@ impl Service for ErasedService {
         (self.service().has_seen_enough)(self, op, prev)
     }
 
+    fn admits(&self, op: &ErasedOp, prev: &Timestamp, applied: &Timestamp) -> Admittance {
+        (self.service().admits)(self, op, prev, applied)
+    }
+
+    fn explain_failure(op: &ErasedOp, declined: Option<&str>) -> Option<String> {
+        (op.service().explain_failure)(op, declined)
+    }
+
+    fn context(op: &ErasedOp) -> Option<&Timestamp> {
+        (op.service().context)(op)
+    }
+
+    fn must_follow(op: &ErasedOp, earlier: &ErasedOp) -> bool {
+        (op.service().must_follow)(op, earlier)
+    }
+
     fn order(op: &ErasedOp) -> Order {
         (op.service().order)(op)
     }
@@ -403,6 +419,10 @@ impl<S: Service, T: Datum> Encode for Typed<S, T> {
 
     fn encode_sorted(&self) -> Result<Vec<u8>, DataError> {
         encoding::encode_sorted::<S, T>(&self.0)
+    }
+
+    fn encode_unordered(&self) -> Result<Vec<u8>, DataError> {
+        encoding::encode_unordered::<S, T>(&self.0)
     }
 
     fn size(&self) -> Result<usize, DataError> {

@@ -11,7 +11,8 @@ use crate::{dynamic::ValueDigest, schema, store::Store};
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
     service::{
-        AppliedUpdate, Datum, Encoding, Keys, Order, Refresh, Samples, Service, StaleCopy, Timeout,
+        Admittance, AppliedUpdate, Datum, Encoding, Keys, Order, Refresh, Samples, Service,
+        StaleCopy, Timeout,
     },
     storage::{
         Tables,
@@ -69,6 +70,10 @@ pub struct ServiceVTable {
     pub(super) frees_space: fn(&ErasedOp) -> bool,
     pub(super) may_set_deadline: fn(&ErasedOp) -> bool,
     pub(super) has_seen_enough: fn(&ErasedService, &ErasedOp, &Timestamp) -> bool,
+    pub(super) admits: fn(&ErasedService, &ErasedOp, &Timestamp, &Timestamp) -> Admittance,
+    pub(super) explain_failure: fn(&ErasedOp, Option<&str>) -> Option<String>,
+    pub(super) context: fn(&ErasedOp) -> Option<&Timestamp>,
+    pub(super) must_follow: fn(&ErasedOp, &ErasedOp) -> bool,
     pub(super) order: fn(&ErasedOp) -> Order,
     pub(super) decider: fn(&ErasedService) -> Decider<'_>,
     pub(super) refusal: fn(&ErasedOp) -> Option<String>,
@@ -205,6 +210,12 @@ impl ServiceVTable {
             has_seen_enough: |value, op, prev| {
                 value.get::<S>().has_seen_enough(op.get::<S>(), prev)
             },
+            admits: |value, op, prev, applied| {
+                value.get::<S>().admits(op.get::<S>(), prev, applied)
+            },
+            explain_failure: |op, declined| S::explain_failure(op.get::<S>(), declined),
+            context: |op| S::context(op.get::<S>()),
+            must_follow: |op, earlier| S::must_follow(op.get::<S>(), earlier.get::<S>()),
             order: |op| S::order(op.get::<S>()),
             decider: |value| {
                 // `so_far` only grows between calls, so each operation is converted once.

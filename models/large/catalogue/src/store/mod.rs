@@ -2,9 +2,11 @@
 //! expire, leases, conditions and batches. `node/clock.rs` lets time pass, and `properties/store.rs` checks
 //! the results.
 //!
-//! `reference.rs` is a simple second implementation of the store, and `sequences.rs` compares the two. A
-//! *tag* is the number of an update within a model.
+//! `reference.rs` is a simple second implementation of the store, and `sequences.rs` compares the two.
+//! `members.rs` does so for the updates that members admit. A *tag* is the number of an update within a
+//! model.
 
+pub mod members;
 pub(crate) mod reference;
 pub mod sequences;
 
@@ -158,7 +160,10 @@ impl StoreUpdate {
         }
 
         let mut tested = self.op.clone();
-        if let StoreOp::Batch { conditions, .. } = &mut tested {
+        if let StoreOp::Batch { conditions, changes } = &mut tested {
+            if self.bug == Some(StoreBug::DecidesWithoutKinds) {
+                changes.clear();
+            }
             if self.bug == Some(StoreBug::TestsFirstCondition) {
                 conditions.truncate(1);
             }
@@ -178,6 +183,11 @@ impl StoreUpdate {
         let so_far = if self.bug == Some(StoreBug::IgnoresEarlierBatches) { &[] } else { so_far };
         let decided = store.decide(so_far, &tested);
         Self { op: if decided == tested { self.op.clone() } else { decided }, bug: self.bug }
+    }
+
+    /// Returns whether a leader leaves this update for its next proposal, behind the operation `earlier`.
+    pub(crate) fn must_follow(&self, earlier: &StoreOp) -> bool {
+        self.bug != Some(StoreBug::NeverPostpones) && Store::must_follow(&self.op, earlier)
     }
 
     /// Returns the operation that a replica applies.

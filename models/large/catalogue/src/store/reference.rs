@@ -113,17 +113,27 @@ impl ReferenceStore {
         asked: &StoreOp,
         decided: &StoreOp,
     ) -> Result<(), String> {
-        let (conditions, _) = asked.clone().into_parts();
+        let (conditions, changes) = asked.clone().into_parts();
+        let destroys_at = |key: &str| {
+            changes.iter().any(|change| change.key() == key && self.is_of_other_kind(change))
+        };
         let is_correct = match decided {
             _ if matches!(asked, StoreOp::Lock { .. } | StoreOp::Unlock { .. }) => {
                 *decided
                     == self.decide_lock(asked).unwrap_or(StoreOp::Unexpected(asked.key().into()))
             }
-            StoreOp::Unexpected(key) => conditions.iter().any(|condition| {
-                condition.key() == key
-                    && (!self.holds(condition) || is_undecidable(so_far, condition))
-            }),
-            _ => decided == asked && conditions.iter().all(|condition| self.holds(condition)),
+            StoreOp::Unexpected(key) => {
+                destroys_at(key)
+                    || conditions
+                        .iter()
+                        .any(|condition| condition.key() == key && !self.holds(condition))
+            }
+            _ => {
+                let destroys = changes.iter().any(|change| destroys_at(change.key()));
+                decided == asked
+                    && !destroys
+                    && conditions.iter().all(|condition| self.holds(condition))
+            }
         };
 
         ensure!(is_correct, "decides {asked:?} as {decided:?}, behind {so_far:?} in one proposal");
@@ -245,6 +255,18 @@ impl ReferenceStore {
         }
 
         self.keys.retain(|_, writes| !writes.is_empty());
+    }
+
+    /// Returns whether a change writes a collection, and its key has a value of another kind.
+    fn is_of_other_kind(&self, change: &StoreOp) -> bool {
+        let is_other = |value: &StoreValue| match change {
+            StoreOp::Add { .. } => !matches!(value, StoreValue::Counter(_)),
+            StoreOp::Insert { .. } => !matches!(value, StoreValue::Set(_)),
+            StoreOp::SetField { .. } => !matches!(value, StoreValue::Map(_)),
+            StoreOp::Push { .. } => !matches!(value, StoreValue::List(_)),
+            _ => false,
+        };
+        self.values(change.key()).iter().any(is_other)
     }
 
     fn holds(&self, condition: &Condition) -> bool {
@@ -403,18 +425,4 @@ fn change_key(
 
 fn removes_element(op: &StoreOp) -> bool {
     matches!(op, StoreOp::Remove { .. } | StoreOp::DeleteField { .. } | StoreOp::Pull { .. })
-}
-
-/// Returns whether the real store may decline a condition although it holds, which is the only known
-/// difference between the stores.
-///
-/// This happens if the last change of the key in the same proposal removes an element or changes a lock's
-/// queue. The real store would have to read all values of the key to know what remains.
-fn is_undecidable(so_far: &[StoreOp], condition: &Condition) -> bool {
-    let mut changes = so_far.iter().flat_map(StoreOp::changes);
-    let is_partial = |last: &StoreOp| {
-        removes_element(last) || matches!(last, StoreOp::Lock { .. } | StoreOp::Unlock { .. })
-    };
-    !matches!(condition, Condition::Holder { .. })
-        && changes.rfind(|change| change.key() == condition.key()).is_some_and(is_partial)
 }

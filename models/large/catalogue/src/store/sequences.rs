@@ -139,6 +139,8 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
 
     // Validation must accept the first list of operations, and reject the second.
     let in_context = |op: StoreOp| op.with_context(ReadContext::default());
+    let deletion = StoreOp::Delete(KEY.into());
+    let causal: Vec<_> = causal.into_iter().flat_map(|change| [deletion.clone(), change]).collect();
     let conditional = batch(causal.clone()).only_if(Condition::Absent(KEY.into()));
     let guarded = write("b", "x", None).only_if(is_holder("ann"));
     for op in [conditional.clone(), guarded, in_context(batch(causal)), lock("ann", None)] {
@@ -154,6 +156,10 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
         batch(vec![compare_and_set(None, None)]),
         batch(vec![conditional.clone()]),
         batch(vec![batch(Vec::new())]),
+        batch(vec![
+            write(KEY, "x", None),
+            StoreOp::Add { key: KEY.into(), amount: 1, ttl_ms: None },
+        ]),
         batch(vec![in_context(StoreOp::DeleteAll)]),
         batch(vec![StoreOp::DeletePrefix(String::new())]),
         in_context(conditional),
@@ -363,9 +369,9 @@ impl Run {
             Step::Tick(elapsed_ms) => self.apply_own(self.tick(*elapsed_ms), &seen),
             Step::CollectGarbage => _ = self.store.collect_garbage(),
             Step::RaceWithFold(op) => {
-                self.store.settled(&seen);
                 for elapsed_ms in [FOLD_AFTER_MS, FOLD_AFTER_MS, 0] {
                     self.take(&Step::Tick(elapsed_ms));
+                    self.store.settled(&self.seen);
                 }
 
                 let seen = self.seen.clone();
@@ -442,13 +448,20 @@ impl Run {
         ];
         let batches =
             conditions.map(|conditions| StoreOp::Batch { conditions, changes: Vec::new() });
+        let insert = StoreOp::Insert { key: key(), element: "e".into(), ttl_ms: None };
+        let others = [
+            compare_and_set(None, None),
+            compare_and_set(Some("x"), None),
+            insert.only_if(Condition::Absent("c".into())),
+        ];
 
         let reference = self.reference.after(so_far);
-        for op in batches
-            .into_iter()
-            .chain([compare_and_set(None, None), compare_and_set(Some("x"), None)])
-        {
+        for op in batches.into_iter().chain(others) {
             let asked = StoreUpdate { op, bug: self.bug };
+            if so_far.iter().any(|earlier| asked.must_follow(earlier)) {
+                continue;
+            }
+
             let decided = asked.decide(&self.store, so_far);
             reference.check_decision(so_far, &asked.op, &decided.op)?;
             let is_forced = [asked.order(), decided.order()] == [Order::Forced; 2];

@@ -20,7 +20,7 @@ pub(super) use replacing::{Before, LastRead};
 
 use super::{Replicas, holder::Grants};
 use crate::{
-    end_to_end::ledger::{Entry, FENCE, First, Ledger, Reading, Tags, Versioned, entry},
+    end_to_end::ledger::{Entry, FENCE, First, Ledger, Reading, TOTAL, Tags, Versioned, entry},
     machine::Node,
     outcome::{Counts, Feature},
     plan::{Plan, STORE, Settings},
@@ -56,6 +56,9 @@ pub(super) struct Oracle {
     losses: LossOracle,
     store: StoreOracle,
     replacing: ReplacingOracle,
+    /// The last read of the user of each update of the counter.
+    reads: Vec<LastRead>,
+    has_seen_fold: bool,
     store_bug: Option<StoreBug>,
     /// Whether the service will panic on the next update of a user.
     pub poisons_next: bool,
@@ -113,6 +116,8 @@ impl Oracle {
             losses: LossOracle::default(),
             store: StoreOracle::default(),
             replacing: ReplacingOracle::default(),
+            reads: Vec::new(),
+            has_seen_fold: false,
             store_bug,
             poisons_next: false,
             service: plan.service,
@@ -144,6 +149,7 @@ impl Oracle {
             3 if sends_ordered => Entry::new(tag, Payload::Immediate),
             _ if self.service == STORE => {
                 let op = match tag % 4 {
+                    1..=3 if self.settings.counters == 1 => self.new_counter_op(tag, before),
                     0 => self.replacing.plain_write(tag, before),
                     1 => self.replacing.write_with_context(tag, before),
                     _ => self.store.new_op(tag, self.settings.lease_ms),
@@ -159,6 +165,21 @@ impl Oracle {
         };
 
         Entry { tag, is_poison: std::mem::take(&mut self.poisons_next), ..entry }
+    }
+
+    /// Returns an addition to the counter, or a write with the context of an earlier read of any user.
+    fn new_counter_op(&mut self, tag: u32, before: &Before<'_>) -> StoreOp {
+        self.reads.push(before.read.clone());
+        let age = [0, 1, 3, 10, 30][tag as usize / 16 % 5];
+        let read = &self.reads[self.reads.len().saturating_sub(1 + age)];
+
+        match tag % 16 {
+            1 | 9 => self
+                .replacing
+                .write_with_context(tag, &Before { read, latest: Tags::default(), ..*before }),
+            7 | 15 => StoreOp::Delete(TOTAL.into()).with_context(read.context.clone()),
+            _ => StoreOp::Add { key: TOTAL.into(), amount: i64::from(tag) + 1, ttl_ms: None },
+        }
     }
 
     /// Returns the next write for `writer.rs`. It must replace the values that the updates in `latest` wrote.
@@ -294,7 +315,15 @@ impl Oracle {
         // lost, the other record counts as concurrent with it, and the old value rightly stays.
         self.replacing.check_replaced(store, &applied, &self.members.partly_lost(replica))?;
         self.replacing.check_kept(store, &applied, &self.excused)?;
-        self.store.check(cluster.now, store, &applied.without(&self.excused))
+        self.store.check(cluster.now, store, &applied.without(&self.excused))?;
+        if !ledger.has_exact_sum() {
+            return Err("a counter has the additions that no deletion has seen".into());
+        }
+
+        if ledger.has_folded && !std::mem::replace(&mut self.has_seen_fold, true) {
+            cluster.counts.add(Feature::Fold);
+        }
+        Ok(())
     }
 
     /// Returns the number of acknowledged updates that this replica lacks.

@@ -33,6 +33,7 @@ pub(super) fn plan(seed: u64) -> Plan {
         delay_ms: random.pick(&[1, 5, 20, 20, 100, 100, 400, 1_000]),
         gateways: random.between(1, GATEWAYS_MAX.into()),
         member_apis: Random::from_seeds(&[seed, 0xa91]).pick(&[0, 0, 1, 3]),
+        counters: Random::from_seeds(&[seed, 0xf01d]).pick(&[0, 1]),
         shared_clients: Random::from_seeds(&[seed, 0x7a5c]).pick(&[0, 1, 1, 2]),
         subscribers: random.below(3),
         fragment: random.pick(&[0, 0, 0, 0, 1, 3]),

@@ -1,0 +1,283 @@
+//! Tests that a write to the store has the effect that its caller has asked for, or fails and has none.
+
+use chinwag::{
+    ClientError, ReplicaId, Route,
+    blocking::Client,
+    services::{Condition, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+    testing::Cluster,
+};
+use std::time::Duration;
+
+const KEY: &str = "k";
+const SECOND: Duration = Duration::from_secs(1);
+
+fn put(value: &str) -> StoreOp {
+    StoreOp::Put { key: KEY.into(), value: value.into() }
+}
+
+fn add(amount: i64) -> StoreOp {
+    StoreOp::Add { key: KEY.into(), amount, ttl_ms: None }
+}
+
+fn insert() -> StoreOp {
+    StoreOp::Insert { key: KEY.into(), element: "e".into(), ttl_ms: None }
+}
+
+fn delete() -> StoreOp {
+    StoreOp::Delete(KEY.into())
+}
+
+fn batch(changes: impl Into<Vec<StoreOp>>) -> StoreOp {
+    StoreOp::Batch { conditions: Vec::new(), changes: changes.into() }
+}
+
+fn read(client: &Client<Store>) -> (Vec<StoreValue>, ReadContext) {
+    match client.query_with_context(StoreQuery::Lookup(KEY.into())).unwrap() {
+        (StoreAnswer::Values(values), context) => (values, context),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns the values on which all replicas agree in the end.
+fn final_values(cluster: &Cluster<Store>) -> Vec<StoreValue> {
+    cluster.heal();
+    cluster.advance(10 * SECOND);
+    cluster.assert_converged();
+    read(&cluster.client()).0
+}
+
+#[track_caller]
+fn assert_invalid<T: std::fmt::Debug>(result: Result<T, ClientError>, cause: &str) {
+    assert!(
+        matches!(&result, Err(ClientError::Invalid(reason)) if reason.contains(cause)),
+        "{result:?}"
+    );
+}
+
+#[test]
+fn collection_write_destroys_no_other_kind() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    let collections = [
+        add(1),
+        insert(),
+        StoreOp::SetField { key: KEY.into(), field: "f".into(), value: "v".into(), ttl_ms: None },
+        StoreOp::Push { key: KEY.into(), value: "v".into(), ttl_ms: None },
+    ];
+    let lock =
+        StoreOp::Lock { key: KEY.into(), holder: "ann".into(), ttl_ms: 600_000, fence: None };
+
+    for first in collections.iter().chain([&put("100"), &lock]) {
+        for second in collections.iter().filter(|second| *second != first) {
+            client.update(delete()).unwrap();
+            client.update(first.clone()).unwrap();
+            let before = read(&client).0;
+
+            assert_invalid(client.update(second.clone()), "key \"k\" has another kind of value");
+            assert_invalid(
+                client.update(batch([second.clone(), StoreOp::Delete("other".into())])),
+                "kind",
+            );
+            let conditional = client.update(second.clone().only_if(Condition::Present(KEY.into())));
+
+            assert!(
+                matches!(conditional, Err(ClientError::Declined(reason)) if reason.contains("kind"))
+            );
+            assert_eq!(read(&client).0, before);
+        }
+    }
+}
+
+#[test]
+fn batch_changes_a_kind_only_after_a_deletion() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+
+    assert_invalid(client.update(batch([put("100"), add(1)])), "change 2 of the batch");
+    for deletion in [delete(), StoreOp::DeletePrefix(KEY.into()), StoreOp::DeleteAll] {
+        client.update(put("100")).unwrap();
+        client.update(batch([deletion.clone(), add(1), add(2)])).unwrap();
+        client.update(batch([add(1), put("100"), deletion, add(4)])).unwrap();
+
+        assert_eq!(read(&client).0, [StoreValue::Counter(4)]);
+    }
+}
+
+#[test]
+fn write_with_an_empty_context_stands_beside_another_kind() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    client.update(put("100")).unwrap();
+
+    client.update(add(1).with_context(ReadContext::default())).unwrap();
+
+    assert_eq!(read(&client).0, [StoreValue::Counter(1), "100".into()]);
+}
+
+#[test]
+fn next_member_judges_a_write_after_its_dependencies() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.set_delay(SECOND / 20);
+    let client = cluster.client_at(0);
+
+    client.update(put("100")).unwrap();
+    client.set_route(Route::Only(ReplicaId(1)));
+    assert_invalid(client.update(add(1)), "another kind");
+
+    client.update(delete()).unwrap();
+    client.set_route(Route::Only(ReplicaId(2)));
+    let began = cluster.now();
+    client.update(add(1)).unwrap();
+
+    assert!(cluster.now() - began < SECOND / 5, "it takes one pull, and no retry");
+    assert_eq!(final_values(&cluster), [StoreValue::Counter(1)]);
+}
+
+#[test]
+fn write_that_waits_in_vain_has_no_effect() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.isolate(0);
+    let client = cluster.client_at(0);
+    client.update(put("100")).unwrap();
+    let moved =
+        Client::<Store>::builder(&cluster.config()).token(client.token()).connect().unwrap();
+    moved.set_route(Route::Only(ReplicaId(1)));
+
+    let result = moved.update(add(1));
+
+    assert!(matches!(result, Err(ClientError::DependencyUnavailable(_))), "{result:?}");
+    assert_eq!(final_values(&cluster), ["100".into()]);
+}
+
+#[test]
+fn refusal_speaks_for_one_copy() {
+    let cluster = Cluster::<Store>::new(2);
+    let mut config = cluster.config();
+    config.client.update_copies = 2;
+    let client = Client::<Store>::connect(&config).unwrap();
+    client.update(put("100")).unwrap();
+
+    assert_invalid(client.update(add(1)), "another kind");
+    cluster.crash(1);
+    let result = client.update(add(1));
+
+    assert!(matches!(result, Err(ClientError::OutcomeUnknown { .. })), "{result:?}");
+    assert!(matches!(client.flush(), Err(ClientError::OutcomeUnknown { .. })));
+    client.flush().unwrap();
+}
+
+#[test]
+fn context_of_another_session_replaces_what_it_has_read() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.set_delay(SECOND / 20);
+    let [writer, other] = [0, 1].map(|at| cluster.client_at(at));
+    other.update(put("first")).unwrap();
+
+    for number in 0..5 {
+        writer.catch_up().unwrap();
+        writer.update(put(&number.to_string())).unwrap();
+        other.update(delete().with_context(read(&writer).1)).unwrap();
+
+        assert_eq!(read(&other).0, []);
+    }
+}
+
+#[test]
+fn context_that_no_reachable_member_has_fails_without_effect() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.isolate(0);
+    let [writer, other] = [0, 1].map(|at| cluster.client_at(at));
+    writer.update(put("lonely")).unwrap();
+
+    for context in [read(&writer).1, "0.9.9.9.9.9".parse().unwrap()] {
+        let op = put("lost").with_context(context);
+        for error in [other.update(op.clone()).unwrap_err(), other.post(op).unwrap_err()] {
+            assert!(matches!(error, ClientError::DependencyUnavailable(_)), "{error:?}");
+        }
+    }
+
+    other.update(StoreOp::Delete("other".into())).unwrap();
+    assert_eq!(final_values(&cluster), ["lonely".into()]);
+}
+
+/// Adds 200 to the counter, reads it, and adds another 5.
+fn context_of_a_busy_counter(client: &Client<Store>) -> ReadContext {
+    for _ in 0..200 {
+        client.update(add(1)).unwrap();
+    }
+    let context = read(client).1;
+    client.update(add(5)).unwrap();
+    context
+}
+
+#[test]
+fn late_deletion_of_a_counter_is_refused() {
+    let cluster = Cluster::<Store>::new(3);
+    let client = cluster.client_at(1);
+    let context = context_of_a_busy_counter(&client);
+
+    cluster.advance(155 * SECOND);
+    for op in [delete(), put("0"), StoreOp::DeleteAll] {
+        assert_invalid(client.update(op.with_context(context.clone())), "add the negative amount");
+    }
+    cluster.isolate(1);
+    cluster.restart(1);
+    cluster.advance(10 * SECOND);
+    assert_invalid(client.update(delete().with_context(context)), "Read it again");
+    client.update(delete()).unwrap();
+
+    assert_eq!(final_values(&cluster), []);
+}
+
+#[test]
+fn absent_member_deletes_exactly_what_it_has_seen() {
+    let cluster = Cluster::<Store>::new(3);
+    let client = cluster.client_at(0);
+    let context = context_of_a_busy_counter(&client);
+    cluster.advance(SECOND);
+
+    cluster.isolate(2);
+    cluster.advance(230 * SECOND);
+    cluster.client_at(2).update(delete().with_context(context)).unwrap();
+
+    assert_eq!(final_values(&cluster), [StoreValue::Counter(5)]);
+}
+
+#[test]
+fn flush_reports_an_update_that_was_declined_later() {
+    for is_declined_before_the_flush in [false, true] {
+        let cluster = Cluster::<Store>::new(3);
+        let client = cluster.client_at(0);
+        client.update(put("taken")).unwrap();
+        cluster.isolate(0);
+        let unknown = client.update(put("mine").only_if(Condition::Absent(KEY.into())));
+        assert!(matches!(unknown, Err(ClientError::OutcomeUnknown { .. })), "{unknown:?}");
+
+        cluster.heal();
+        cluster.advance(5 * SECOND);
+        if is_declined_before_the_flush {
+            client.post(StoreOp::Delete("other".into())).unwrap();
+        }
+
+        assert!(matches!(client.flush(), Err(ClientError::Declined(_))));
+        client.flush().unwrap();
+    }
+}
+
+#[test]
+fn true_condition_holds_behind_a_removal_in_its_round() {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        let cluster = Cluster::<Store>::new(3);
+        cluster.set_delay(SECOND / 20);
+        let client = cluster.async_client().await;
+        client.update(insert()).await.unwrap();
+
+        let remove = StoreOp::Remove { key: KEY.into(), element: "absent".into() };
+        let update = || client.update(remove.clone().only_if(Condition::Present(KEY.into())));
+        let results = tokio::join!(update(), update(), update(), update());
+
+        assert!(matches!(results, (Ok(_), Ok(_), Ok(_), Ok(_))), "{results:?}");
+    });
+}
