@@ -133,20 +133,40 @@ fn forged_token_is_refused() {
 
 #[test]
 fn counter_stays_exact_with_late_deletions() {
-    let plan = plan("service store\nlease_ms 300\ncounters 1\nshared_clients 2\nloss 20");
+    // The read lies amid four additions. The eighth update deletes the counter with that read's context.
+    let updates = [100, 200, 300, 400, 600, 700, 800, 5_500]
+        .map(|ms| format!("do {} 0 update\n", 1_000 + ms));
+    let plan = plan(&format!(
+        "service store\nlease_ms 300\ncounters 1\ndo 1500 0 query\n{}",
+        updates.concat()
+    ));
 
     assert_passes_with(&plan, &[Feature::Fold]);
+    #[cfg(feature = "seeded-bugs")]
+    assert_violates(&plan, "admits every update", "a counter has the additions");
+}
+
+#[test]
+fn write_catches_up_with_the_context_of_another_session() {
+    // From the 17th update on, a write takes the context of an earlier user, who has just read.
+    let turns = (0..64).map(|turn| {
+        let (ms, user) = (2_000 + 2 * turn, turn % 6);
+        format!("do {ms} {user} query\ndo {} {user} update\n", ms + 6)
+    });
+    let steps: String = turns.collect();
+    let settings =
+        "service store\nlease_ms 300\ncounters 1\nclients 6\ngateways 3\nmember_apis 3\ndelay_ms 3";
+    let plans = [0, 1, 2, 3].map(|seed| plan(&format!("seed {seed}\n{settings}\n{steps}")));
+
+    plans.iter().for_each(|plan| assert_passes_with(plan, &[]));
 
     #[cfg(feature = "seeded-bugs")]
     {
-        assert_violates(&plan, "admits every update", "a counter has the additions");
-
         let _bug = chinwag_node::seeded_bugs::RuntimeSwitch::IgnoresContext.activate();
-        let end = run(&plan, None, false).end;
-        assert!(
-            matches!(&end, End::Violated(what) if what.contains("context") || what.contains("counter")),
-            "{end:?}"
-        );
+        let ends = plans.map(|plan| run(&plan, None, false).end);
+        let property = "a write with a context replaces";
+        let is_found = |end: &End| matches!(end, End::Violated(what) if what.starts_with(property));
+        assert!(ends.iter().any(is_found), "{ends:?}");
     }
 }
 
