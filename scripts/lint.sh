@@ -36,7 +36,7 @@ new=$(grep -vxFf .ci/unlinted <<<"$all")
 # Prints the new files with this extension, or whose first line names this interpreter.
 scripts_in() {
   # shellcheck disable=SC2016
-  xargs -d '\n' awk -v name="[.]$1\$" -v first="^#!.*/(env )?$2" \
+  xargs -d '\n' awk -v name="[.]$1\$" -v first="^#!.*[/ ]$2" \
     'FILENAME ~ name || $0 ~ first { print FILENAME } { nextfile }' <<<"$new"
 }
 
