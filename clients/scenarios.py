@@ -122,6 +122,31 @@ async def context_of_another_session_replaces_its_values_or_fails(site, key):
 
 
 @scenario()
+async def context_that_a_server_lacks_leaves_no_doubt(site, key):
+    ann, bob = await site.client(1), await site.client(0, 1, timeout=6)
+    site.cut()
+    await ann.put(key, "ann")
+
+    await bob.put(key, "bob", context=(await ann.lookup(key))["context"])
+
+    await site.heal()
+    await has(site, 1, key, "bob")
+
+
+@scenario()
+async def guarded_write_of_another_kind_keeps_the_lock(site, key):
+    client = await site.client(0)
+    await client.put(key + "text", "100")
+    lock = await client.lock(key, ttl=LONG)
+
+    with fails("Declined", saying="another kind"):
+        await lock.add(key + "text", 1)
+
+    await lock.put(key + "text", "guarded")
+    await lock.release()
+
+
+@scenario()
 async def write_of_another_kind_is_refused(site, key):
     client = await site.client(0)
     await client.put(key, "100")

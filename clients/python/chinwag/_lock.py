@@ -151,8 +151,8 @@ class AsyncLock(AsyncWrites):
         try:
             return await Update(requests, body).apply(near=self._renewer)
         except Declined:
-            # If we still hold the lock, the false condition was one of the caller's.
-            if conditions and (await self._queue(requests))[:1] == [self.holder]:
+            # If we still hold the lock, the cause is a condition of the caller, or another kind of value.
+            if (await self._queue(requests))[:1] == [self.holder]:
                 raise
 
             self._is_lost = True

@@ -89,12 +89,10 @@ export class Lease {
         catch (error) {
             if (!(error instanceof DeclinedError))
                 throw error;
-            // The false condition can be one of the caller's, and not the guard.
-            if (conditions.length) {
-                const [first] = await this.#queue({ purpose: "causal requests" });
-                if (first?.text === this.holder)
-                    throw error;
-            }
+            // The cause can be a condition of the caller, or another kind of value, and not the guard.
+            const [first] = await this.#queue({ purpose: "causal requests" });
+            if (first?.text === this.holder)
+                throw error;
             this.#lose();
             throw this.signal.reason;
         }

@@ -247,17 +247,17 @@ fn doctor_reports_running_members_without_a_quorum() {
 #[test]
 fn doctor_only_notes_an_update_that_waits_for_gossip() {
     let cluster = Watched::start();
-    let add_at = |replica| {
-        let mut add = cluster.command(&["update", "--replica", replica, "add", "n", "1"]);
-        add.output().unwrap().status.success()
+    let put_at = |replica| {
+        let mut put = cluster.command(&["update", "--replica", replica, "put", "n", "1"]);
+        put.output().unwrap().status.success()
     };
     // Once rm1 has noticed the cut, it refuses such an update, so a slow machine needs another attempt.
     wait_until("rm1 has an update without its dependency", || {
         text(&cluster.change(&["heal"]));
-        add_at("1")
+        put_at("1")
             && cluster.change(&["cut", "rm1"]).status.success()
-            && add_at("0")
-            && add_at("1")
+            && put_at("0")
+            && put_at("1")
     });
 
     let mut doctor = chinwag();

@@ -52,7 +52,7 @@ const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, 
 
 /// The consequence of a member's long absence for the store.
 const HOLDS_BACK_FOLDS: &str = "its absence holds back the folds of counters, so each addition keeps its own \
-    row on disk until this member returns or is removed";
+    row on disk until this member is back";
 
 /// Options of `chinwag doctor`.
 #[derive(Args)]
@@ -148,7 +148,9 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
         problems.extend(found.into_iter().map(|problem| ("all".into(), problem)));
     }
     if config.service == Store::NAME {
-        let absent = held_back_folds(statuses.iter().flat_map(|(_, status)| &status.lost));
+        let lost: Vec<_> =
+            statuses.iter().map(|(replica, status)| (*replica, &status.lost[..])).collect();
+        let absent = held_back_folds(&lost);
         problems.extend(
             absent
                 .into_iter()
@@ -500,10 +502,17 @@ fn missed_revocations(config: &Config, view: &ClusterView) -> Vec<String> {
     missed.iter().map(report).collect()
 }
 
-/// Finds the members whose absence has delayed the folds of the store's counters.
-fn held_back_folds<'a>(lost: impl Iterator<Item = &'a LostPeer>) -> BTreeSet<ReplicaId> {
-    let long_absent = lost.filter(|lost| u64::from(lost.seconds) * 1_000 >= FOLD_AFTER_MS);
-    long_absent.map(|lost| lost.peer).collect()
+/// Finds the members whose absence delays the folds of the store's counters, among the lost peers of each
+/// member. One link to such a member would be enough, because the others relay what it has.
+fn held_back_folds(lost: &[(ReplicaId, &[LostPeer])]) -> BTreeSet<ReplicaId> {
+    let is_long = |lost: &LostPeer| u64::from(lost.seconds) * 1_000 >= FOLD_AFTER_MS;
+    let is_lost_everywhere = |peer: &ReplicaId| {
+        let mut others = lost.iter().filter(|(member, _)| member != peer);
+        others.all(|(_, lost)| lost.iter().any(|lost| lost.peer == *peer && is_long(lost)))
+    };
+
+    let peers = lost.iter().flat_map(|(_, lost)| *lost).map(|lost| lost.peer);
+    peers.filter(is_lost_everywhere).collect()
 }
 
 /// Finds replicas that were not upgraded.
@@ -525,14 +534,23 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_absence_holds_back_the_folds() {
-        let lost = [(0, 69), (1, 70), (1, 200)].map(|(peer, seconds)| LostPeer {
+    fn only_a_member_that_all_others_have_long_lost_holds_back_the_folds() {
+        let lost = |peer, seconds| LostPeer {
             peer: ReplicaId(peer),
             generation: 0,
             seconds,
             link_error: LinkError::Silent,
-        });
+        };
+        let found = |at_rm1: &[LostPeer]| {
+            let (at_rm0, at_rm2) = ([lost(2, 70)], [lost(0, 70), lost(1, 70)]);
+            held_back_folds(&[
+                (ReplicaId(0), &at_rm0),
+                (ReplicaId(1), at_rm1),
+                (ReplicaId(2), &at_rm2),
+            ])
+        };
 
-        assert_eq!(held_back_folds(lost.iter()), [ReplicaId(1)].into());
+        assert_eq!(found(&[lost(2, 70)]), [ReplicaId(2)].into());
+        assert_eq!((found(&[lost(2, 69)]), found(&[])), ([].into(), [].into()));
     }
 }

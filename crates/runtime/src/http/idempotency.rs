@@ -15,7 +15,7 @@ use chinwag_node::{
     protocol::ErasedOp,
     wire::SessionToken,
 };
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 /// The header that identifies an update, so that a retry does not apply it twice.
 pub const KEY: HeaderName = HeaderName::from_static("idempotency-key");
@@ -96,10 +96,14 @@ pub fn session_required(token: &SessionToken) -> Problem {
     Problem::new(StatusCode::PRECONDITION_REQUIRED, "session_required", reason)
 }
 
+/// How long a request waits for a token that covers its context. It is refused in any case, and its client
+/// must learn that before it gives up on this server, and doubts the outcome.
+pub const CONTEXT_WAIT_MAX: Duration = Duration::from_millis(200);
+
 /// Returns the error for an idempotency key with a session token that does not cover the update's context.
 pub fn context_required() -> Problem {
     let reason = "the session token lacks updates that the context has, so this attempt has no effect. \
-                  Unless an earlier one may have, send a new update with the token of this response";
+                  Unless an earlier one may have, get a new token for a new update, or read the key again";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "dependency_unavailable", reason)
 }
 

@@ -243,7 +243,13 @@ pub async fn run_update(
         tokens = tokens.into_unsuitable();
     }
     let request = ApiRequest::Update { op, key, reuse, tokens };
-    let session = session.prepare(request.preparation()).await?;
+    let preparation = session.prepare(request.preparation());
+    let session = if lacks_context {
+        let prepared = tokio::time::timeout(idempotency::CONTEXT_WAIT_MAX, preparation).await;
+        prepared.map_err(|_| idempotency::context_required())??
+    } else {
+        preparation.await?
+    };
 
     // An update with an idempotency key but no usable session token is refused, and gets a token for its
     // retry.
