@@ -114,7 +114,8 @@ async def context_of_another_session_replaces_its_values_or_fails(site, key):
     await ann.put(key, "ann")
     context = (await ann.lookup(key))["context"]
 
-    with fails("Unavailable"):
+    # The outcome is unknown if the timeout ends while an attempt is on its way.
+    with fails("Unavailable", "Error", "OutcomeUnknown"):
         await impatient.put(key, "refused", context=context)
     await asyncio.gather(bob.put(key, "bob", context=context), site.heal())
 
@@ -140,7 +141,10 @@ async def guarded_write_of_another_kind_keeps_the_lock(site, key):
     lock = await client.lock(key, ttl=LONG)
 
     with fails("Declined", saying="another kind"):
-        await lock.add(key + "text", 1)
+        if site.kind == "JavaScript":
+            await lock.batch([{"add": {"key": key + "text", "amount": 1}}])
+        else:
+            await lock.add(key + "text", 1)
 
     await lock.put(key + "text", "guarded")
     await lock.release()
