@@ -54,7 +54,7 @@ pub const SETTLED: Model = Model {
     scripts: &["uu", "u"],
     replica_choice: ReplicaChoice::Route(&[&[0, 1], &[1]]),
     service: ServiceKind::Settling(&[Order::Causal]),
-    expected_size: (13_133, 28),
+    expected_size: (13_201, 28),
     ..DEFAULTS
 };
 
