@@ -677,7 +677,7 @@ async def crash_ends_a_session_once_unless_it_is_named(site, key):
         await client.doors[1].become("open")
 
         with fails("SessionLost"):
-            while await client.add(key + "counter", 1):
+            while await client.put(key + "text", "later"):
                 await asyncio.sleep(0.5)
 
     users = await asyncio.gather(join("dead"), join("hung"))
