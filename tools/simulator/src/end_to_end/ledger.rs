@@ -178,7 +178,7 @@ const FLOOR_AFTER_MS: u64 = 777;
 
 /// How often the leader raises the floor. It must stop, because a run ends with idle replicas, and a blocked
 /// record keeps a counter long forever.
-const FLOORS_MAX: u32 = 40;
+pub(super) const FLOORS_MAX: u32 = 40;
 
 impl Ledger {
     /// Returns the content of a value of either version.

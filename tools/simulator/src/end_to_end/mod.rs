@@ -413,7 +413,21 @@ impl Simulation for EndToEnd {
         }
     }
 
+    /// Waits while the leader raises the floor of the folds, which the ledger allows only so often.
+    fn await_last_floor(&mut self) {
+        for _ in 0..ledger::FLOORS_MAX {
+            let ticks = self.cluster.counts.uses(Feature::Tick);
+            self.pass(QUIESCENCE_MS + 8 * self.cluster.plan.settings.delay_ms);
+            if self.cluster.counts.uses(Feature::Tick) == ticks {
+                return;
+            }
+        }
+    }
+
     fn check_quiescence(&mut self) {
+        if self.cluster.plan.settings.counters == 1 {
+            self.await_last_floor();
+        }
         self.pass(QUIESCENCE_MS);
         let ticks = self.cluster.counts.uses(Feature::Tick);
         let gossip = self.cluster.counts.gossip;
