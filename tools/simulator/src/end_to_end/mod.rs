@@ -128,6 +128,17 @@ impl EndToEnd {
         self.pass_until(ms, |_| false);
     }
 
+    /// Waits while the leader raises the floor of the folds, which the ledger allows only so often.
+    fn await_last_floor(&mut self) {
+        for _ in 0..ledger::FLOORS_MAX {
+            let ticks = self.cluster.counts.uses(Feature::Tick);
+            self.pass(QUIESCENCE_MS + 8 * self.cluster.plan.settings.delay_ms);
+            if self.cluster.counts.uses(Feature::Tick) == ticks {
+                return;
+            }
+        }
+    }
+
     /// Processes events until a condition holds, for at most this number of milliseconds. Returns whether it
     /// holds.
     pub fn pass_until(&mut self, ms: u64, mut holds: impl FnMut(&mut Self) -> bool) -> bool {
@@ -410,17 +421,6 @@ impl Simulation for EndToEnd {
     fn check_availability(&mut self) {
         if let Err(property) = self.crash_under_client() {
             self.cluster.fail(property);
-        }
-    }
-
-    /// Waits while the leader raises the floor of the folds, which the ledger allows only so often.
-    fn await_last_floor(&mut self) {
-        for _ in 0..ledger::FLOORS_MAX {
-            let ticks = self.cluster.counts.uses(Feature::Tick);
-            self.pass(QUIESCENCE_MS + 8 * self.cluster.plan.settings.delay_ms);
-            if self.cluster.counts.uses(Feature::Tick) == ticks {
-                return;
-            }
         }
     }
 
