@@ -255,6 +255,7 @@ impl AsyncConnection {
     }
 
     /// Catches up until the session has seen the updates in the context of a causal update.
+    #[cfg(feature = "http")]
     pub(crate) async fn catch_up_with(
         &self,
         context: Timestamp,
