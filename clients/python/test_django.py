@@ -494,6 +494,54 @@ class CacheTests(SimpleTestCase):
 
             self.assertEqual(hits(), [5, 5])
 
+    def test_touch_undoes_no_deletion(self):
+        for delete in (cache.delete, lambda key: cache.delete_many([key])):
+            hit("default", 5)
+
+            with partition():
+                delete("hits")
+                hit("there", 2)
+
+            self.assertEqual(
+                (hits(), cache.touch("hits"), cache.delete("hits")), ([None, None], False, False)
+            )
+
+    def test_deleted_increments_stay_deleted_and_others_count(self):
+        hit("default", 5)
+        hit("there", 5)
+
+        with partition():
+            cache.delete("hits")
+            hit("default", 2)
+            hit("there", 3)
+        self.assertEqual(hits(), [5, 5])
+
+        with partition():
+            for alias in ("there", "default"):
+                hit(alias, 4)
+                caches[alias].delete("hits")
+                caches[alias].add("hits", 0)
+                hit(alias, 2)
+        self.assertEqual(hits(), [4, 4])
+
+    def test_value_is_added_after_a_deletion_by_a_clock_that_is_behind(self):
+        with mock.patch("time.time", return_value=time.time() + 60):
+            cache.set("hits", 5)
+            cache.delete("hits")
+
+        self.assertEqual((cache.add("hits", 1), cache.incr("hits")), (True, 2))
+
+    def test_reads_write_nothing(self):
+        hit("default")
+        with partition():
+            hit("default")
+            hit("there")
+
+        with mock.patch("chinwag.Client.batch") as batch:
+            self.assertEqual((hits(), cache.get_many(["hits"])), ([3, 3], {"hits": 3}))
+
+        batch.assert_not_called()
+
     def test_increments_last_as_long_as_a_concurrent_touch(self):
         cache.set_many({"hits": 0, "touched": 0}, 8)
 
@@ -503,10 +551,10 @@ class CacheTests(SimpleTestCase):
                 caches["there"].incr(key)
             caches["there"].touch("touched", 8)
             caches["there"].set("timer", 0, 8)
-        before = [cache.get("hits"), cache.get("touched")]
+        before = [cache.incr("hits"), cache.incr("touched")]
         wait_until(lambda: not cache.client.get("django/cache//value/:1:timer"))
 
-        self.assertEqual([before, [cache.get("hits"), cache.get("touched")]], [[1, 1], [1, 1]])
+        self.assertEqual([before, [cache.get("hits"), cache.get("touched")]], [[2, 2], [2, 2]])
 
     def test_new_writers_do_not_grow_an_entry(self):
         def size_after(calls, *, touches):
@@ -565,8 +613,8 @@ class CacheTests(SimpleTestCase):
                 results = [finish(method(rows)) for method in methods]
 
             self.assertEqual((results, cache.get_many(rows)), ([[], rows, None], {}))
-            # The read has three parts and each write five, which can take two requests each.
-            self.assertLessEqual(send.call_count, 5 * 2 + 3 + 5 * 2)
+            # The read has three parts and each write five. A write can take two requests, and a deletion reads.
+            self.assertLessEqual(send.call_count, 5 * 2 + 3 + 5 * 3)
 
     def test_many_large_values_are_split(self):
         pages = {f"page/{number}": bytes(600_000) for number in range(8)}

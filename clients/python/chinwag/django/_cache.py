@@ -13,7 +13,6 @@ import re
 import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
@@ -82,6 +81,9 @@ _CLAIM_TTL = 3.0
 #: Seconds between two reads of a caller that waits for another one's `add`.
 _CLAIM_PAUSE = 0.02
 
+#: The longest life of a tombstone, in seconds.
+_TOMBSTONE_TTL_MAX = 86400
+
 #: The longest time to live that the store accepts, in seconds.
 _TTL_MAX = 10 * 365 * 86400
 
@@ -114,6 +116,7 @@ class Cache(BaseCache):
         self._values, self._increments = self._prefix + "value/", self._prefix + "incr/"
         self._claims, self._events = self._prefix + "add/", self._prefix + "count/"
         self._runs = self._prefix + "runs/"
+        self._parts_of_value = [self._values, self._increments]
 
     def count(self, key: str, window: float, version: int | None = None) -> int:
         """Records an event, and returns the number of events in the last `window` seconds: a rate limit.
@@ -125,13 +128,14 @@ class Cache(BaseCache):
         return max(1, _across_sessions(lambda: self.client.get_counter(key)))
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
-        return self._read_and_repair(self.make_and_validate_key(key, version)).value(default)
+        name = self.make_and_validate_key(key, version)
+        return self._read_many([name], self._parts_of_value)[name].value(default)
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         names = {key: self.make_and_validate_key(key, version) for key in keys}
         entries: dict[str, Entry] = {}
         for part in _parts(names.values(), self._key_bytes, _READS_MAX):
-            entries |= self._read_many(part)
+            entries |= self._read_many(part, self._parts_of_value)
         return {key: entries[name].value() for key, name in names.items() if entries[name].record}
 
     def set(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
@@ -143,21 +147,21 @@ class Cache(BaseCache):
         """Stores the values, and returns the keys of those that are too large for the store."""
         names = {key: self.make_and_validate_key(key, version) for key in data}
         deadline = self._deadline(timeout)
-        records = {names[key]: Record.new(value, deadline, replaces=True) for key, value in data.items()}
+        records = {names[key]: Record.new(value, deadline) for key, value in data.items()}
         too_large = self._write_many(_Write(name, record) for name, record in records.items())
         return [key for key, name in names.items() if name in too_large]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Stores a value if the key has none. Of concurrent calls, one succeeds at each replica."""
         name, claim = self.make_and_validate_key(key, version), uuid.uuid4().hex
-        record = Record.new(value, self._deadline(timeout), replaces=False)
+        record = Record.new(value, self._deadline(timeout))
         return _with_fresh_context(lambda: self._add(name, record, claim))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
         """Adds to a number. Every concurrent call counts, but several can return the same sum."""
         name = self.make_and_validate_key(key, version)
-        expected = _across_sessions(lambda: self._increment(key, name, delta))
-        return self._read_and_repair(name).value(expected)
+        expected = _with_fresh_context(lambda: self._increment(key, name, delta))
+        return self.get(key, expected, version)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         name, deadline = self.make_and_validate_key(key, version), self._deadline(timeout)
@@ -165,17 +169,12 @@ class Cache(BaseCache):
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         """Deletes the value and the events of `count`, and tells whether the key had either."""
-        key = self.make_and_validate_key(key, version)
-        found, _ = self._read_rows([self._values + key, self._events + key])
-        values = _of_type(bytes, found.get(self._values + key, []))
-        has_value = any(Record.decode(value).deadline > time.time() for value in values)
-
-        self._write_many([_Write(key, None, deletes_events=True)])
-        return has_value or bool(found.get(self._events + key))
+        return self._delete([self.make_and_validate_key(key, version)])
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         names = {self.make_and_validate_key(key, version) for key in keys}
-        self._write_many(_Write(name, None, deletes_events=True) for name in names)
+        for part in _parts(names, self._key_bytes, _WRITES_MAX):
+            self._delete(part)
 
     def clear(self) -> None:
         """Deletes the entries of all caches with this `KEY_PREFIX`, but no session and no other key."""
@@ -220,7 +219,9 @@ class Cache(BaseCache):
             if entry.claims == {claim}:
                 # With the context, this write replaces only what we have read. So it keeps increments that
                 # follow a concurrent `add` at another site.
-                return not self._write([_Write(key, record)], claims, context=entry.context)
+                return not self._write(
+                    [_Write(key, entry.first_record(record))], claims, context=entry.context
+                )
             if entry.claims:
                 time.sleep(_CLAIM_PAUSE)
             else:
@@ -234,7 +235,7 @@ class Cache(BaseCache):
         except IndexError:
             writer = self._new_writer()
 
-        entry = self._read_and_repair(name)
+        entry = self._read(name)
         if writer.session.latest() is not writer.session:
             writer = self._new_writer()
         if entry.record is None:
@@ -243,6 +244,10 @@ class Cache(BaseCache):
         if not isinstance(before := entry.value(), int | float):
             idle.append(writer)
             raise TypeError(f"cannot add to key {key!r}, because it has `{type(before).__name__}`")
+
+        # A concurrent `touch` has missed some increments, which would expire before their value.
+        if entry.has_increments_before(entry.record.deadline):
+            self._rewrite(name, entry, entry.record.deadline)
 
         run_id, progress, obsolete = entry.next_increment(writer.name, checked("delta", delta, int))
         runs, expiry = self._runs + name, _expiry(entry.record)
@@ -266,24 +271,27 @@ class Cache(BaseCache):
             return False
         return not self._write([_Write(key, replace(entry.record, deadline=deadline))], context=entry.context)
 
-    def _read_and_repair(self, key: str) -> Entry:
-        """Reads an entry, and prolongs the increments that a concurrent `touch` has missed."""
-        entry = self._read(key)
-        if entry.record and entry.has_increments_before(entry.record.deadline):
-            # The answer is right without this write, and the next read tries again.
-            with suppress(Error):
-                self._rewrite(key, entry, entry.record.deadline)
-        return entry
+    def _delete(self, keys: list[str]) -> bool:
+        """Replaces entries by tombstones, and tells whether any had a value or events."""
+        entries = self._read_many(keys, [self._values, self._runs, self._events])
+        self._write_many(_Write(key, self._tombstone(entries[key]), deletes_events=True) for key in keys)
+        return any(entry.record or entry.has_events for entry in entries.values())
+
+    def _tombstone(self, entry: Entry) -> Record | None:
+        """Returns a tombstone that outlasts a `touch` with the value's timeout or with the default one."""
+        timeout = entry.record.deadline - entry.record.written if entry.record else 0
+        lifetime = min(2 * max(timeout, self.default_timeout or math.inf), _TOMBSTONE_TTL_MAX)
+        return entry.tombstone(time.time() + lifetime)
 
     def _read(self, key: str) -> Entry:
-        parts = (self._values, self._increments, self._runs, self._claims)
-        return self._entry(key, *self._read_rows([part + key for part in parts]))
+        return self._read_many([key], [*self._parts_of_value, self._runs, self._claims])[key]
 
-    def _read_many(self, keys: list[str]) -> dict[str, Entry]:
-        """Reads the values and counters of entries, in one request if they fit."""
-        rows = [part + key for key in keys for part in (self._values, self._increments)]
+    def _read_many(self, keys: list[str], parts: list[str]) -> dict[str, Entry]:
+        """Reads these parts of entries, in one request if they fit."""
+        query = {"read": [part + key for key in keys for part in parts]}
         try:
-            found, context = self._read_rows(rows)
+            reply = _across_sessions(lambda: finish(self.client._inner._query(query, False)))
+            found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
 
             # A placeholder can stand for all concurrent values of a key if other keys fill the answer.
             if len(keys) > 1 and any(isinstance(values[0], TooLarge) for values in found.values() if values):
@@ -292,15 +300,9 @@ class Cache(BaseCache):
             if error.code not in ("answer_too_large", "request_too_large") or len(keys) == 1:
                 raise
             middle = len(keys) // 2
-            return self._read_many(keys[:middle]) | self._read_many(keys[middle:])
+            return self._read_many(keys[:middle], parts) | self._read_many(keys[middle:], parts)
 
-        return {key: self._entry(key, found, context) for key in keys}
-
-    def _read_rows(self, rows: list[str]) -> tuple[dict[str, list[Any]], str]:
-        """Returns the values of these keys of the store, and the context of the read."""
-        reply = _across_sessions(lambda: finish(self.client._inner._query({"read": rows}, False)))
-        found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
-        return found, reply["context"]
+        return {key: self._entry(key, found, reply["context"]) for key in keys}
 
     def _entry(self, key: str, found: dict[str, list[Any]], context: str) -> Entry:
         return Entry(
@@ -308,6 +310,7 @@ class Cache(BaseCache):
             sum(found.get(self._increments + key, [])),
             next(iter(_of_type(dict, found.get(self._runs + key, []))), {}),
             set().union(*found.get(self._claims + key, [])),
+            bool(found.get(self._events + key)),
             context,
         )
 

@@ -3,6 +3,9 @@
 `incr` adds to a counter that expires with the value. The store cannot prolong an addition, so `touch` moves
 the counter's sum into the value's record. Concurrent calls of `touch` move overlapping sums. To count the
 overlap once, `incr` also stores its writer's running total, a *run*, and a record lists the runs in its sum.
+
+A `touch` writes the value and the sum again, which would undo a concurrent `delete`. So `delete` leaves a
+*tombstone*: a record without a value, which says what it has removed. A later `add` takes that over.
 """
 
 import io
@@ -36,7 +39,7 @@ class Run(NamedTuple):
 
 @dataclass(frozen=True)
 class Record:
-    """A stored value."""
+    """A stored value, or a tombstone."""
 
     #: The time of `set` or `add`. The latest value wins. `touch` keeps this time, so that it never hides a
     #: concurrent `set`.
@@ -45,6 +48,7 @@ class Record:
     increments: int
     #: When the value expires. Reads check this themselves, because the store deletes a little later.
     deadline: float
+    #: Empty in a tombstone.
     pickled: bytes
     #: Only runs that start after this time are merged. A `set` may have replaced a part of an earlier one.
     since: float
@@ -52,12 +56,16 @@ class Record:
     origins: frozenset[float]
     #: The runs after `since` that `increments` includes.
     runs: dict[RunId, Run] = field(default_factory=dict)
+    #: The values that were written until this time are deleted.
+    deleted: float = 0
+    #: The parts of `runs` that were deleted with them, and so are subtracted from `increments` again.
+    cleared: dict[RunId, Run] = field(default_factory=dict)
 
     @classmethod
-    def new(cls, value: Any, deadline: float, *, replaces: bool) -> Self:
-        """Returns the record for `set`, which replaces a value, or for `add`, which has found none."""
+    def new(cls, value: Any, deadline: float) -> Self:
+        """Returns the record for `set`, which replaces a value without having read it."""
         now = time.time()
-        return cls(now, 0, deadline, pickle.dumps(value), now if replaces else 0, frozenset([now]))
+        return cls(now, 0, deadline, pickle.dumps(value), now, frozenset([now]))
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
@@ -65,17 +73,19 @@ class Record:
         written, increments, deadline, pickled = pickle.load(stream)
         if stream.tell() == len(data):
             # Without a list of runs, the sum can include any run that has started so far.
-            since, origins, runs = time.time() if increments else written, [written], []
-        else:
-            since, origins, runs = pickle.load(stream)
+            since = time.time() if increments else written
+            return cls(written, increments, deadline, pickled, since, frozenset([written]))
 
-        included = {RunId(*run[:2]): Run(*run[2:]) for run in runs}
-        return cls(written, increments, deadline, pickled, since, frozenset(origins), included)
+        since, origins, runs, deleted, cleared = pickle.load(stream)
+        runs, cleared = _decode_runs(runs), _decode_runs(cleared)
+        return cls(written, increments, deadline, pickled, since, frozenset(origins), runs, deleted, cleared)
 
     def encode(self) -> bytes:
-        value = (self.written, self.increments, self.deadline, self.pickled)
-        runs = [(*run_id, *run) for run_id, run in self.runs.items()]
-        return pickle.dumps(value) + pickle.dumps((self.since, list(self.origins), runs))
+        # To a reader of only the first part, a tombstone is a value that has expired.
+        value = (self.written, self.increments, self.deadline if self.pickled else 0, self.pickled)
+        runs, cleared = _encode_runs(self.runs), _encode_runs(self.cleared)
+        history = (self.since, list(self.origins), runs, self.deleted, cleared)
+        return pickle.dumps(value) + pickle.dumps(history)
 
 
 class Progress(NamedTuple):
@@ -100,17 +110,25 @@ class Entry:
     """The keys of an entry, from one state of a replica."""
 
     def __init__(
-        self, values: list[bytes], increments: int, fields: dict[str, str], claims: set[str], context: str
+        self,
+        values: list[bytes],
+        increments: int,
+        fields: dict[str, str],
+        claims: set[str],
+        has_events: bool,
+        context: str,
     ) -> None:
-        self.claims, self.context = claims, context
-        self._records = [record for record in map(Record.decode, values) if record.deadline > time.time()]
+        self.claims, self.has_events, self.context = claims, has_events, context
+        records = map(Record.decode, values)
+        self._records = [record for record in records if record.deadline > time.time() or not record.pickled]
         self._progress = {}
         for name, text in fields.items():
             start, writer = name.split()
             self._progress[RunId(float(start), writer)] = Progress.decode(text)
 
+        merged = self._merged = self._merge(increments) if self._records else None
         #: A record that can replace all that was read, or `None` if the entry has no value.
-        self.record = self._merge(increments) if self._records else None
+        self.record = merged if merged and merged.written > merged.deleted else None
 
     def value(self, default: Any = None) -> Any:
         if self.record is None:
@@ -118,9 +136,28 @@ class Entry:
         value, increments = pickle.loads(self.record.pickled), self.record.increments
         return value + increments if increments and isinstance(value, int | float) else value
 
+    def tombstone(self, deadline: float) -> Record | None:
+        """Returns the record that deletes all that was read, or `None` if there was no record."""
+        merged = self._merged
+        if merged is None:
+            return None
+        return replace(
+            merged, increments=0, deadline=deadline, pickled=b"", deleted=merged.written, cleared=merged.runs
+        )
+
+    def first_record(self, new: Record) -> Record:
+        """Returns the record for `add`, which has found no value, and merges with concurrent ones."""
+        tombstone = self.tombstone(new.deadline)
+        if tombstone is None:
+            return replace(new, since=0)
+
+        # The value must follow the deleted one, even if this clock is behind.
+        written = max(new.written, math.nextafter(tombstone.deleted, math.inf))
+        return replace(tombstone, written=written, pickled=new.pickled, origins=frozenset([written]))
+
     def has_increments_before(self, deadline: float) -> bool:
         """Tells whether some increments expire before this time, because they overlapped with a `touch`."""
-        deadlines = [record.deadline for record in self._records if record.runs]
+        deadlines = [record.deadline for record in self._records if record.runs != record.cleared]
         deadlines += [progress.deadline for progress in self._progress.values()]
         return min(deadlines, default=math.inf) < deadline
 
@@ -144,24 +181,24 @@ class Entry:
         """Merges the concurrent records, and moves `increments`, the sum of the counter, into the result."""
         latest = max(self._records, key=lambda one: (one.written, one.increments, one.pickled, one.encode()))
         since = max(record.since for record in self._records)
+        deleted = max(record.deleted for record in self._records)
         deadline, origins = latest.deadline, latest.origins
 
-        runs = dict(latest.runs)
+        runs, cleared = dict(latest.runs), dict(latest.cleared)
         for record in self._records:
-            for run_id, run in record.runs.items():
-                known = runs.get(run_id, Run())
-                if run_id.start > since and run > known:
-                    increments += run.total - known.total
-                    runs[run_id] = run
+            increments += _advance(runs, record.runs, since) - _advance(cleared, record.cleared, since)
+            if record.written <= deleted:
+                continue
 
             origins |= record.origins
             is_counted = any(run_id.start > since for run_id in record.runs)
             if record.written == latest.written or is_counted:
                 deadline = max(deadline, record.deadline)
 
-        # The counter has these increments already. A run on a deleted value has lost some to the deletion.
+        # The counter has these increments already. If their value has gone without a tombstone, nobody knows
+        # how much of the run went with it.
         for run_id, progress in self._progress.items():
-            if progress.origin in origins or run_id.start > latest.written:
+            if progress.origin in origins or progress.origin <= deleted or run_id.start > latest.written:
                 runs[run_id] = max(progress.run, runs.get(run_id, Run()))
 
         if len(runs) >= RUNS_MAX:
@@ -173,4 +210,25 @@ class Entry:
             since=since,
             origins=origins,
             runs={run_id: run for run_id, run in runs.items() if run_id.start > since},
+            deleted=deleted,
+            cleared={run_id: run for run_id, run in cleared.items() if run_id.start > since},
         )
+
+
+def _advance(known: dict[RunId, Run], others: dict[RunId, Run], since: float) -> int:
+    """Takes over the later states of the runs after `since`, and returns the sum of their new increments."""
+    gain = 0
+    for run_id, run in others.items():
+        before = known.get(run_id, Run())
+        if run_id.start > since and run > before:
+            gain += run.total - before.total
+            known[run_id] = run
+    return gain
+
+
+def _encode_runs(runs: dict[RunId, Run]) -> list[tuple[float, str, int, int]]:
+    return [(*run_id, *run) for run_id, run in runs.items()]
+
+
+def _decode_runs(runs: list[tuple[float, str, int, int]]) -> dict[RunId, Run]:
+    return {RunId(start, writer): Run(calls, total) for start, writer, calls, total in runs}
