@@ -114,8 +114,7 @@ async def context_of_another_session_replaces_its_values_or_fails(site, key):
     await ann.put(key, "ann")
     context = (await ann.lookup(key))["context"]
 
-    # The outcome is unknown if the timeout ends while an attempt is on its way.
-    with fails("Unavailable", "Error", "OutcomeUnknown"):
+    with fails("Unavailable", "Error"):
         await impatient.put(key, "refused", context=context)
     await asyncio.gather(bob.put(key, "bob", context=context), site.heal())
 

@@ -14,11 +14,16 @@ from typing import Any
 
 from ._errors import Error, from_json
 from ._requests import TOKENS_MAX, Attempt, Requests
+from ._servers import Server
 from ._session import Session, Tokens
 from ._types import Receipt
 
 #: The maximum age, in seconds, of a token that a checked update may use.
 _TOKEN_AGE_MAX = 0.1
+
+#: The seconds that a call must have left to try again after a server has lacked the update's dependencies.
+#: Such an attempt waits at the server, and a timeout meanwhile would leave its outcome unknown.
+_LAST_TRY_TIME = 0.5
 
 
 class Update:
@@ -35,6 +40,8 @@ class Update:
         self._may_be_checked = may_be_checked
         self._is_idempotent = is_idempotent
         self._is_in_doubt = False
+        #: The errors of the servers that have lacked the update's dependencies.
+        self._shortfalls: dict[Server, Error] = {}
 
         self._series, self._number = self._session.servers.take_series()
         self._headers: dict[str, str] = {}
@@ -66,6 +73,10 @@ class Update:
         if self._is_in_doubt and not self._is_idempotent:
             await attempt.fetch_token(self._covered)  # It must not reach a server of another timeline.
             return await self._send(attempt)
+
+        shortfall = self._shortfalls.get(attempt.server)
+        if shortfall and attempt.deadline - monotonic() < _LAST_TRY_TIME + attempt.server.allowance:
+            raise shortfall
 
         token = None
         if self._begin_checked(attempt):
@@ -126,6 +137,8 @@ class Update:
             # All attempts of an ordered update share one outcome. So if this one was declined, the earlier
             # ones have no effect either.
             self._is_in_doubt = error.may_take_effect or (was_in_doubt and error.code != "declined")
+            if error.code == "dependency_unavailable":
+                self._shortfalls[attempt.server] = error
             if error.code == "token_expired" and not self._is_in_doubt:
                 raise Error("timeout", str(error), error.status) from None
             raise

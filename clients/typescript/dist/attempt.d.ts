@@ -26,6 +26,8 @@ export declare class Attempt {
     readonly server: Server;
     /** Closes at the timeout, and when the session is lost. The creator of the attempt closes it at the end. */
     readonly scope: Scope;
+    /** The deadline of the whole call. */
+    readonly deadline: number;
     /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
     mayTakeEffect: boolean;
     /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */

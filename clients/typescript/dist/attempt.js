@@ -12,6 +12,8 @@ export class Attempt {
     server;
     /** Closes at the timeout, and when the session is lost. The creator of the attempt closes it at the end. */
     scope;
+    /** The deadline of the whole call. */
+    deadline;
     /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
     mayTakeEffect = false;
     /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
@@ -20,7 +22,6 @@ export class Attempt {
     retryAt;
     #timeoutMs;
     #began;
-    #deadline;
     /** The pool in whose queue this attempt has spent some of its time. */
     #fullPool;
     constructor(session, server, limits) {
@@ -30,7 +31,7 @@ export class Attempt {
         this.scope = new Scope(signal);
         this.#timeoutMs = timeoutMs;
         this.#began = began;
-        this.#deadline = deadline;
+        this.deadline = deadline;
         this.restartTimeout();
         this.scope.onClose(session.onLoss(this.scope.close));
     }
@@ -44,7 +45,7 @@ export class Attempt {
         // connections at the next one would only make every call slower.
         this.#closeAfter(this.#timeoutMs, () => this.server.completedAt + this.#timeoutMs);
         const queuedAt = now();
-        await pool.wait(this.scope, { began: this.#began, deadline: this.#deadline });
+        await pool.wait(this.scope, { began: this.#began, deadline: this.deadline });
         if (this.scope.isClosed)
             throw this.timeoutError();
         // A server that hangs must not get a second share of the timeout.
@@ -160,9 +161,9 @@ export class Attempt {
     }
     /** Sets the timeout. If the call has a deadline and time is left, it lasts until `extendedEnd()`. */
     #closeAfter(ms, extendedEnd) {
-        const remainingMs = this.#deadline - now();
+        const remainingMs = this.deadline - now();
         if (ms < remainingMs && remainingMs < Infinity) {
-            this.scope.closeAfter(ms, () => Math.min(extendedEnd(), this.#deadline) - now());
+            this.scope.closeAfter(ms, () => Math.min(extendedEnd(), this.deadline) - now());
         }
         else {
             this.scope.closeAfter(Math.min(ms, remainingMs));

@@ -9,11 +9,17 @@
 import { sessionHeaders } from "./attempt.js";
 import { DeclinedError } from "./errors.js";
 import { withFailover } from "./failover.js";
+import { now } from "./time.js";
 /**
  * The maximum age of a token that a checked update may use. It is short because a retry is not checked, and so
  * does not replace the values that others have written since the token was issued.
  */
 const TOKEN_AGE_MS_MAX = 100;
+/**
+ * The time that a call must have left to try again after a server has lacked the update's dependencies. Such an
+ * attempt waits at the server, and a timeout meanwhile would leave its outcome unknown.
+ */
+const LAST_TRY_MS = 500;
 /** The codes with which a server refuses a checked update. The reply has a token for sending it anew. */
 const REFUSAL_CODES = ["indirect_connection", "session_required", "token_outdated"];
 export async function sendUpdate(session, body, options) {
@@ -42,6 +48,8 @@ class Update {
      * change only if the earlier attempts had no effect or the update is idempotent.
      */
     #identity = {};
+    /** The errors of the servers that have lacked the update's dependencies. */
+    #shortfalls = new Map();
     constructor(session, body, options) {
         this.#session = session;
         this.#body = body;
@@ -51,6 +59,8 @@ class Update {
         const { isIdempotent } = this.#options;
         const mustRetry = attempt.mayTakeEffect && !isIdempotent;
         const reply = await (mustRetry ? this.#retry(attempt) : this.#sendNew(attempt));
+        if (reply.error?.code === "dependency_unavailable")
+            this.#shortfalls.set(attempt.server, reply.error);
         // Throw without adopting the error's token, or the next attempt would depend on a server that may be cut
         // off.
         if (reply.error && isIdempotent)
@@ -65,6 +75,9 @@ class Update {
             this.#session.cluster.keys.giveBack(this.#series);
     }
     async #sendNew(attempt) {
+        const shortfall = this.#shortfalls.get(attempt.server);
+        if (shortfall && attempt.deadline - now() < LAST_TRY_MS + 2 * attempt.server.roundTripMs)
+            throw shortfall;
         const mayBeChecked = this.#options.isCheckable && this.#isFirstTry;
         this.#isFirstTry = false;
         this.#tokens = await this.#session.tokensFor(attempt);

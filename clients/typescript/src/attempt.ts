@@ -41,6 +41,8 @@ export class Attempt {
   readonly server: Server;
   /** Closes at the timeout, and when the session is lost. The creator of the attempt closes it at the end. */
   readonly scope: Scope;
+  /** The deadline of the whole call. */
+  readonly deadline: number;
   /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
   mayTakeEffect = false;
   /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
@@ -50,7 +52,6 @@ export class Attempt {
 
   readonly #timeoutMs: number;
   readonly #began: number;
-  readonly #deadline: number;
   /** The pool in whose queue this attempt has spent some of its time. */
   #fullPool: Pool | undefined;
 
@@ -62,7 +63,7 @@ export class Attempt {
     this.scope = new Scope(signal);
     this.#timeoutMs = timeoutMs;
     this.#began = began;
-    this.#deadline = deadline;
+    this.deadline = deadline;
 
     this.restartTimeout();
     this.scope.onClose(session.onLoss(this.scope.close));
@@ -78,7 +79,7 @@ export class Attempt {
     // connections at the next one would only make every call slower.
     this.#closeAfter(this.#timeoutMs, () => this.server.completedAt + this.#timeoutMs);
     const queuedAt = now();
-    await pool.wait(this.scope, { began: this.#began, deadline: this.#deadline });
+    await pool.wait(this.scope, { began: this.#began, deadline: this.deadline });
     if (this.scope.isClosed) throw this.timeoutError();
 
     // A server that hangs must not get a second share of the timeout.
@@ -205,9 +206,9 @@ export class Attempt {
 
   /** Sets the timeout. If the call has a deadline and time is left, it lasts until `extendedEnd()`. */
   #closeAfter(ms: number, extendedEnd: () => number): void {
-    const remainingMs = this.#deadline - now();
+    const remainingMs = this.deadline - now();
     if (ms < remainingMs && remainingMs < Infinity) {
-      this.scope.closeAfter(ms, () => Math.min(extendedEnd(), this.#deadline) - now());
+      this.scope.closeAfter(ms, () => Math.min(extendedEnd(), this.deadline) - now());
     } else {
       this.scope.closeAfter(Math.min(ms, remainingMs));
     }

@@ -8,10 +8,12 @@
 // carry the same idempotency key, tokens and token age, because these identify the update.
 
 import { type Attempt, type Reply, sessionHeaders } from "./attempt.js";
-import { DeclinedError } from "./errors.js";
+import { type ChinwagError, DeclinedError } from "./errors.js";
 import { type CallOptions, withFailover } from "./failover.js";
 import type { KeySeries } from "./idempotency.js";
+import type { Server } from "./server.js";
 import type { Session } from "./session.js";
+import { now } from "./time.js";
 import type { Receipt } from "./types.js";
 
 /**
@@ -19,6 +21,12 @@ import type { Receipt } from "./types.js";
  * does not replace the values that others have written since the token was issued.
  */
 const TOKEN_AGE_MS_MAX = 100;
+
+/**
+ * The time that a call must have left to try again after a server has lacked the update's dependencies. Such an
+ * attempt waits at the server, and a timeout meanwhile would leave its outcome unknown.
+ */
+const LAST_TRY_MS = 500;
 
 /** The codes with which a server refuses a checked update. The reply has a token for sending it anew. */
 const REFUSAL_CODES = ["indirect_connection", "session_required", "token_outdated"];
@@ -58,6 +66,8 @@ class Update {
    * change only if the earlier attempts had no effect or the update is idempotent.
    */
   #identity: Record<string, string> = {};
+  /** The errors of the servers that have lacked the update's dependencies. */
+  readonly #shortfalls = new Map<Server, ChinwagError>();
 
   constructor(session: Session, body: string, options: UpdateOptions) {
     this.#session = session;
@@ -69,6 +79,7 @@ class Update {
     const { isIdempotent } = this.#options;
     const mustRetry = attempt.mayTakeEffect && !isIdempotent;
     const reply = await (mustRetry ? this.#retry(attempt) : this.#sendNew(attempt));
+    if (reply.error?.code === "dependency_unavailable") this.#shortfalls.set(attempt.server, reply.error);
 
     // Throw without adopting the error's token, or the next attempt would depend on a server that may be cut
     // off.
@@ -84,6 +95,9 @@ class Update {
   }
 
   async #sendNew(attempt: Attempt): Promise<Reply> {
+    const shortfall = this.#shortfalls.get(attempt.server);
+    if (shortfall && attempt.deadline - now() < LAST_TRY_MS + 2 * attempt.server.roundTripMs) throw shortfall;
+
     const mayBeChecked = this.#options.isCheckable && this.#isFirstTry;
     this.#isFirstTry = false;
     this.#tokens = await this.#session.tokensFor(attempt);
