@@ -165,6 +165,31 @@ fn new_member_stops_counting_as_read_replica() {
     assert_eq!(read_replicas, [vec![address(1)], vec![]]);
 }
 
+#[test]
+fn polls_of_one_batch_get_their_own_answers() {
+    let mut host = open(config(), TestStorage::default());
+    host.commit(MS).unwrap();
+    let codec = config().codec;
+    let Packet::ReadReplicaPoll(mut poll) = first_poll() else { unreachable!() };
+    poll.pace = Pace::Probe;
+
+    for (port, count) in [(5, 0), (6, 1), (7, 0)] {
+        poll.progress.replica_ts = MEMBERS.zero().with(PEER, count);
+        let packet = Packet::ReadReplicaPoll(poll.clone());
+        let bytes = codec.encode(Sender::Replica(ReplicaId::READ_REPLICA), &packet).unwrap();
+        host.handle_input(MS, Input::Message { from: address(port).into(), bytes: &bytes })
+            .unwrap();
+    }
+    let output = host.handle(MS, Input::Tick).unwrap();
+
+    let answers =
+        output.messages.iter().filter_map(|(to, bytes)| match codec.decode(bytes).unwrap().1 {
+            Packet::ReadReplicaAnswer(answer) => Some((to.socket.port(), answer.asked.get(PEER))),
+            _ => None,
+        });
+    assert_eq!(answers.collect::<Vec<_>>(), [(5, 0), (6, 1), (7, 0)]);
+}
+
 /// A removed member may lack records that the others have discarded, so nobody may catch up from it.
 #[test]
 fn removed_member_serves_no_polls_or_snapshots() {

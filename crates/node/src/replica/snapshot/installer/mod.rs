@@ -467,7 +467,10 @@ impl Incoming {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replica::fixtures::{MEMBERS, PEER, Parts, config};
+    use crate::{
+        protocol::empty_replica,
+        replica::fixtures::{COUNTER, MEMBERS, PEER, Parts, SECOND, config},
+    };
 
     /// The first source may refuse forever, because an audit has found that its value differs from the
     /// majority's.
@@ -493,5 +496,67 @@ mod tests {
         }
 
         assert_eq!(installer.incoming.map(|incoming| incoming.source), Some(other));
+    }
+
+    /// Lets a complete snapshot arrive a minute later, and advances its installation as far as it goes.
+    fn receive(installer: &mut SnapshotInstaller, parts: &mut Parts) -> bool {
+        parts.now += 60 * SECOND;
+        assert!(installer.begin(parts.now, PEER, SnapshotReason::Trimmed));
+        let snapshot = empty_replica(COUNTER, MEMBERS.replicas.into());
+        installer.incoming.as_mut().unwrap().stage = Stage::Received(snapshot);
+
+        (0..2).any(|_| COUNTER.scope(|| installer.install(parts)).unwrap().is_some())
+    }
+
+    #[test]
+    fn installation_ends_the_problem_and_the_backoff() {
+        let mut parts = Parts::new(&config());
+        let mut installer = SnapshotInstaller::new(0);
+        let waits_10_s = |installer: &SnapshotInstaller, parts: &Parts| {
+            !installer.pause.is_over(parts.now + 10 * SECOND, PEER)
+        };
+
+        parts.storage().is_full = true;
+        assert!(!receive(&mut installer, &mut parts) && !receive(&mut installer, &mut parts));
+        assert!(installer.problem().unwrap().contains("the disk is full"));
+        assert!(parts.journal.is_disk_full() && waits_10_s(&installer, &parts));
+
+        parts.storage().is_full = false;
+        assert!(receive(&mut installer, &mut parts));
+        assert_eq!(installer.problem(), None);
+
+        parts.storage().is_full = true;
+        assert!(!receive(&mut installer, &mut parts) && !waits_10_s(&installer, &parts));
+    }
+
+    #[test]
+    fn damaged_member_tries_its_silent_peers_in_turn() {
+        let mut parts = Parts::new(&config());
+        let mut installer = SnapshotInstaller::new(0);
+        let peers = [1, 2, 3].map(ReplicaId);
+
+        let sources = [(); 4].map(|()| {
+            parts.now += 60 * SECOND;
+            installer.on_damage(parts.now, &peers);
+            let source = installer.incoming.as_ref().unwrap().source;
+
+            while installer.next_request(&parts).is_some() {
+                parts.now += 60 * SECOND;
+            }
+            source.0
+        });
+
+        assert_eq!(sources, [1, 2, 3, 1]);
+    }
+
+    #[test]
+    fn damage_ends_a_download() {
+        let parts = Parts::new(&config());
+        let mut installer = SnapshotInstaller::new(0);
+        installer.begin(Duration::ZERO, PEER, SnapshotReason::ReadReplica);
+
+        installer.give_up(&parts);
+
+        assert!(!installer.is_active() && installer.problem().unwrap().contains("damaged"));
     }
 }
