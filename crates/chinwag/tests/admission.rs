@@ -89,6 +89,22 @@ fn collection_write_destroys_no_other_kind() {
 }
 
 #[test]
+fn refused_batch_names_its_first_keys() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    let others =
+        (1..=6).map(|number| StoreOp::Add { key: number.to_string(), amount: 1, ttl_ms: None });
+    client.update(put("100")).unwrap();
+
+    let result = client.update(batch([add(1)].into_iter().chain(others).collect::<Vec<_>>()));
+
+    assert_invalid(
+        result,
+        r#"one of key "k", key "1", key "2", key "3", key "4" and 2 more has another kind"#,
+    );
+}
+
+#[test]
 fn batch_changes_a_kind_only_after_a_deletion() {
     let cluster = Cluster::<Store>::new(1);
     let client = cluster.client();
@@ -193,6 +209,8 @@ fn context_that_no_reachable_member_has_fails_without_effect() {
         let op = put("lost").with_context(context);
         for error in [other.update(op.clone()).unwrap_err(), other.post(op).unwrap_err()] {
             assert!(matches!(error, ClientError::DependencyUnavailable(_)), "{error:?}");
+            let text = error.to_string();
+            assert!(text.contains("the context ") && text.ends_with("the key again"), "{text}");
         }
     }
 

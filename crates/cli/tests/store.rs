@@ -113,6 +113,18 @@ fn updates_of_a_command_are_guarded() {
 }
 
 #[test]
+fn lock_is_not_blamed_for_an_invalid_update() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let mut command = cluster.command(&["lock", "job", "--"]);
+    let program = command.get_program().to_owned();
+
+    command.arg(program).args(["update", "batch", "put", "k", "100", "and", "add", "k", "1"]);
+    let (_, reason) = error(&command.output().unwrap());
+
+    assert!(reason.contains("another kind") && !reason.contains("CHINWAG_GUARDS"), "{reason}");
+}
+
+#[test]
 fn lease_is_renewed_until_its_release() {
     let cluster = Cluster::start::<Store>(3, 0);
     let [ann, bob] = [(); 2].map(|()| cluster.client::<Store>(TIMEOUT));

@@ -22,7 +22,7 @@ use crate::{
 use chinwag_node::{
     client::{Acknowledged, ClientError, REQUEST_TIMEOUT, Route, Scope},
     config::Config,
-    protocol::ServiceVTable,
+    protocol::{ServiceVTable, validate},
     wire::{Codec, MESSAGE_BYTES_MAX, NotificationKind, Schema, SessionToken, Since, WatchCursor},
 };
 use chinwag_proto::{
@@ -185,6 +185,10 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
     let mut op = with_store_options(service.table, op, options)?;
 
     let guards = if service.table.is::<Store>() { lock::inherited_guards()? } else { Vec::new() };
+    // Otherwise the lock would get the blame.
+    if !guards.is_empty() {
+        validate(&op).map_err(|reason| to_cli_error(&ClientError::Invalid(reason)))?;
+    }
     for guard in &guards {
         op = ErasedOp::new::<Store>(op.into_typed::<Store>().only_if(guard.clone()));
     }

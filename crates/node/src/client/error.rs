@@ -27,6 +27,8 @@ pub struct UnavailableDependencies {
     /// The replica that lacks the updates, although another one has them. `None` if no replica that answered
     /// has them.
     pub waiting_at: Option<ReplicaId>,
+    /// Whether the context of the update names these updates, and not the session.
+    pub is_context: bool,
 }
 
 /// A range of the updates that one replica took from clients.
@@ -43,9 +45,10 @@ pub struct MissingUpdates {
 /// Prints, for example, `rm2 has not received rm0's updates 4..5, which this session has seen`.
 impl fmt::Display for UnavailableDependencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let owner = if self.is_context { "the context" } else { "this session" };
         match self.waiting_at {
             Some(replica) => write!(f, "{replica:?} has not received ")?,
-            None => write!(f, "this session depends on missing updates: ")?,
+            None => write!(f, "{owner} depends on missing updates: ")?,
         }
 
         for (index, MissingUpdates { origin, from, to }) in self.missing.iter().enumerate() {
@@ -68,7 +71,7 @@ impl fmt::Display for UnavailableDependencies {
         }
 
         if self.waiting_at.is_some() {
-            return write!(f, ", which this session has seen");
+            return write!(f, ", which {owner} has seen");
         }
 
         let is_single_update =
@@ -176,7 +179,10 @@ pub enum ClientError {
     /// replica refused.
     ///
     /// Try again when the updates have arrived. A new session does not depend on them.
-    #[error("dependency unavailable: {0}. Try again later")]
+    #[error(
+        "dependency unavailable: {0}. Try again later{remedy}",
+        remedy = if .0.is_context { ", or read the key again" } else { "" }
+    )]
     DependencyUnavailable(UnavailableDependencies),
     /// The client's own session depended on updates that no reachable replica can get, usually after a crash.
     /// The client has begun a new session, so further requests work, but can read older data. The earlier

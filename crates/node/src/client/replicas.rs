@@ -683,7 +683,12 @@ impl Replicas {
 
         let missing = missing_ranges(prev, &held_anywhere);
         if !missing.is_empty() {
-            return Some(UnavailableDependencies { missing, answered, waiting_at: None });
+            return Some(UnavailableDependencies {
+                missing,
+                answered,
+                waiting_at: None,
+                is_context: false,
+            });
         }
 
         // Each update exists somewhere, but a single replica must have all of them. After writes on both
@@ -698,7 +703,7 @@ impl Replicas {
         }
 
         let waiting_at = self.directory.id_of(closest);
-        Some(UnavailableDependencies { missing, answered, waiting_at })
+        Some(UnavailableDependencies { missing, answered, waiting_at, is_context: false })
     }
 
     /// Returns whether a status with this round answers the latest requests.

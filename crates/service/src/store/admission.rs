@@ -23,6 +23,9 @@ const OTHER_KIND: &str = "has another kind of value. Delete it first, or use ano
 const TOO_LATE: &str = "may have a counter that cannot be deleted or replaced as of such an old state. \
     Read it again, or add the negative amount";
 
+/// The most keys that a message names.
+const NAMES_MAX: usize = 5;
+
 /// A collection write, and the kind that it writes.
 #[derive(Clone, Copy)]
 pub(super) struct CollectionWrite<'a> {
@@ -138,12 +141,25 @@ pub(super) fn possible_causes(op: &StoreOp) -> Option<String> {
     for (keys, cause) in [(written, OTHER_KIND), (removed, TOO_LATE)] {
         match keys[..] {
             [] => {}
-            [Keys::One(key)] => causes.push(format!("key {key:?} {cause}")),
-            [Keys::Prefix(prefix)] => causes.push(format!("the prefix {prefix:?} {cause}")),
-            [_, _, ..] => causes.push(format!("a key of the batch {cause}")),
+            [_] => causes.push(format!("{} {cause}", first_names(&keys))),
+            [_, _, ..] => causes.push(format!("one of {} {cause}", first_names(&keys))),
         }
     }
     (!causes.is_empty()).then(|| causes.join(". Or else, "))
+}
+
+/// Returns the names of the first of these keys and prefixes, for a message.
+fn first_names(all: &[Keys<'_>]) -> String {
+    let names = all.iter().take(NAMES_MAX).map(|keys| match keys {
+        Keys::One(key) => format!("key {key:?}"),
+        Keys::Prefix(prefix) => format!("the prefix {prefix:?}"),
+    });
+    let names = names.collect::<Vec<_>>().join(", ");
+
+    match all.len().saturating_sub(NAMES_MAX) {
+        0 => names,
+        more => format!("{names} and {more} more"),
+    }
 }
 
 /// Returns a better reason for a declined batch, if it has a collection write of the key that `reason` names.

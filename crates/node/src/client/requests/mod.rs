@@ -35,7 +35,7 @@ use crate::{
     client::{
         CausalContext, ClientError, ClientSetup, Completion, Contact, IdempotencyKey, OperationId,
         Output, Replicas, Route, SessionKind, SessionParts, TIMEOUT_ROUND_TRIPS, TokenReuse,
-        TokenVerifier,
+        TokenVerifier, UnavailableDependencies,
     },
     protocol::{
         ErasedOp, ErasedQuery, ErasedService, Message, Request, ServiceVTable, check_request,
@@ -1087,9 +1087,13 @@ impl Requests {
             if index == 0
                 && let Some(catch_up) = self.catch_up.take()
             {
-                let mut needed = self.seen().clone();
-                catch_up.context().inspect(|context| needed.merge(context));
-                error = match cx.replicas.missing_dependencies(&needed) {
+                let of_context = || {
+                    let mut needed = catch_up.context()?.clone();
+                    needed.merge(self.seen());
+                    let missing = cx.replicas.missing_dependencies(&needed)?;
+                    Some(UnavailableDependencies { is_context: true, ..missing })
+                };
+                error = match cx.replicas.missing_dependencies(self.seen()).or_else(of_context) {
                     Some(missing) => ClientError::DependencyUnavailable(missing),
                     None => ClientError::TimedOut { tried: Vec::new() },
                 };
