@@ -634,8 +634,9 @@ class Site:
             assert code is None, f"replica {replica} has exited with code {code}"
             batch = {"conditions": [{"absent": "none"}], "changes": [{"delete": "none"}]}
             try:
-                return await self.send(replica, "update", {"batch": batch})
-            except (AssertionError, aiohttp.ClientError) as error:
+                async with asyncio.timeout(30):
+                    return await self.send(replica, "update", {"batch": batch})
+            except (AssertionError, aiohttp.ClientError, TimeoutError) as error:
                 failures.append(f"replica {replica}: {error!r}")
 
         failures, self.is_cut = [], False
@@ -647,7 +648,15 @@ class Site:
                     await until(partial(has_quorum, replica))
         except (AssertionError, TimeoutError) as error:
             error.add_note(f"The last of {len(failures)} failures: {failures[-1:]}\n{self.logs()}")
+            error.add_note(await self.metrics())
             raise
+
+    async def metrics(self):
+        """Returns each replica's metrics, or the reason why it gives none."""
+        fetches = [self.fetch(replica, "metrics", port="metrics_port") for replica in range(len(self._replicas))]
+        texts = await asyncio.gather(*(asyncio.wait_for(one, 5) for one in fetches), return_exceptions=True)
+        texts = [re.sub(r"(?m)^(#|\S+_bucket).*\n", "", one) if isinstance(one, str) else repr(one) for one in texts]
+        return "".join(f"The metrics of replica {replica}:\n{text}\n" for replica, text in enumerate(texts))
 
     def logs(self):
         """Returns the last lines of each replica's log."""
