@@ -182,6 +182,13 @@ impl CatchUp {
             Scope::Site => cx.replicas.directory().relay(),
             Scope::Nearest => catch_up.likely_receiver(cx.replicas),
         };
+        debug_assert!(
+            scope != Scope::Nearest
+                || catch_up
+                    .asked_first
+                    .is_none_or(|first| catch_up.is_worth_asking(cx.replicas, first)),
+            "a replica would be blamed for its silence, although it was not asked"
+        );
         catch_up
     }
 
@@ -357,7 +364,7 @@ impl CatchUp {
         match candidate {
             Some(replica) if replicas.is_measured(replica) => Some(replica),
             // Without a response time, the candidate is only a guess.
-            _ => replicas.preferred(),
+            _ => replicas.preferred().filter(|replica| self.may_serve(replicas, *replica)),
         }
     }
 
