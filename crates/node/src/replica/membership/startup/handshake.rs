@@ -18,6 +18,10 @@ const QUESTION_ROUND_TRIPS: u32 = 3;
 /// How many more times a replica may ask before its grace period ends, while a peer checks its identity.
 const IDENTITY_CHECK_ATTEMPTS: u32 = 5;
 
+/// How much longer the grace period lasts while no peer has answered. After a boot, the network may be late,
+/// and only a peer can tell that the data directory is an old copy.
+const LATE_NETWORK_ALLOWANCE: Duration = Duration::from_secs(4);
+
 /// The answers of the peers since the start.
 #[derive(Debug)]
 pub(super) struct TimedHandshake {
@@ -26,6 +30,7 @@ pub(super) struct TimedHandshake {
     grace_ends: Duration,
     /// The time for round trips that `grace_ends` includes.
     allowance: Duration,
+    has_answer: bool,
 }
 
 impl TimedHandshake {
@@ -37,6 +42,7 @@ impl TimedHandshake {
             ask_at: now,
             grace_ends: now + grace,
             allowance: Duration::ZERO,
+            has_answer: false,
         }
     }
 
@@ -46,7 +52,8 @@ impl TimedHandshake {
 
     /// Returns whether the replica need not wait for further answers before it accepts updates.
     pub fn has_waited_enough(&self, rules: &Rules, now: Duration) -> bool {
-        self.answers.has_waited_enough(rules, now >= self.grace_ends)
+        let extra = if self.has_answer { Duration::ZERO } else { LATE_NETWORK_ALLOWANCE };
+        self.answers.has_waited_enough(rules, now >= self.grace_ends + extra)
     }
 
     /// Returns the peers to ask now.
@@ -64,6 +71,7 @@ impl TimedHandshake {
     }
 
     pub fn on_answer(&mut self, peer: ReplicaId) {
+        self.has_answer = true;
         self.answers.on_answer(peer);
     }
 
