@@ -78,7 +78,7 @@ impl<S: Service> Gossip<S> {
     }
 
     /// Returns a fragment that is not the last one. It claims only the records that it carries.
-    pub(crate) fn fragment(&self, log: Vec<Arc<LogRecord<S>>>) -> Self {
+    pub fn fragment(&self, log: Vec<Arc<LogRecord<S>>>) -> Self {
         let mut ts = Timestamp::zero(self.ts.len());
         for record in log.iter() {
             ts.set(record.origin, record.key().seq);

@@ -28,6 +28,8 @@ pub enum RuntimeSwitch {
     SkipsCatchUp,
     /// A write with a context is sent although its session has not seen all of that context.
     IgnoresContext,
+    /// A member acknowledges an update, and leaves its record to the gossip timer.
+    RepliesFirst,
     /// A replica accepts a checked update without checking that its client has seen the values it replaces.
     SkipsCheck,
     /// A session keeps waiting for updates that no reachable replica can get.

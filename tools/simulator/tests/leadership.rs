@@ -51,6 +51,49 @@ fn leader_returns_after_a_failover() {
     assert!(times[0] > 200 * MS && times[1] < 30 * MS, "{times:?}");
 }
 
+/// Returns a bank whose members rm0 and rm1 share a site.
+fn bank_with_near_quorum() -> Bank {
+    let cluster = bank(200);
+    cluster.set_round_trip((0, 1), 1);
+    cluster.pass(3 * SECOND);
+    cluster
+}
+
+#[test]
+fn leader_stays_at_a_site_with_a_quorum() {
+    let cluster = bank_with_near_quorum();
+
+    withdraw(&cluster, 2, 100);
+
+    assert_eq!((leader(&cluster), cluster.host(2).status().leader_changes), (0, 0));
+}
+
+#[test]
+fn leader_returns_to_a_site_with_a_quorum_under_any_load() {
+    let cluster = bank_with_near_quorum();
+    cluster.isolate(&[0]);
+    withdraw(&cluster, 2, 50);
+    cluster.isolate(&[]);
+    cluster.pass(3 * SECOND);
+    assert_eq!(leader(&cluster), 2);
+
+    let times = [[0, 2, 1, 2]; 3].concat().into_iter().map(|member| withdraw(&cluster, member, 1));
+
+    let times = times.skip(8).step_by(2).collect::<Vec<_>>();
+    assert!(times.iter().all(|time| *time < 10 * MS), "{times:?}");
+}
+
+#[test]
+fn leader_does_not_move_for_nothing() {
+    let cluster = bank(200);
+    cluster.set_round_trip((0, 1), 20);
+    cluster.pass(3 * SECOND);
+
+    withdraw(&cluster, 2, 100);
+
+    assert_eq!(leader(&cluster), 0);
+}
+
 #[test]
 fn leader_moves_only_to_a_fit_and_distant_member() {
     let faults: [(u64, Fault); _] = [

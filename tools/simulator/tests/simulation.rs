@@ -245,6 +245,21 @@ fn grace_period_keeps_an_update_from_an_old_copy() {
     assert_eq!(found.as_deref(), Some("a replica that lost state takes no update"));
 }
 
+#[test]
+fn record_leaves_before_its_reply() {
+    let plan = counter_of_three("do 2000 0 update\ndo 2010 0 update\ndo 3000 0 update");
+
+    assert_eq!(run(&plan, None, false).end, End::Passed);
+    #[cfg(feature = "seeded-bugs")]
+    {
+        let _bug = chinwag_node::seeded_bugs::RuntimeSwitch::RepliesFirst.activate();
+        assert_eq!(
+            run(&plan, None, false).end,
+            End::Violated("a record leaves before its reply".into())
+        );
+    }
+}
+
 /// Recovery takes three disk operations. The power fails a second time at each of them in turn.
 #[test]
 fn power_loss_during_recovery_loses_nothing() {

@@ -1,8 +1,9 @@
-//! Moves the consensus leader to the site of its clients. `timers.rs` replaces a leader that has failed.
+//! Moves the consensus leader to a better site. `timers.rs` replaces a leader that has failed.
 //!
 //! The protocol changes its leader only after a timeout. So one failover to a distant site would add a long
-//! round trip to every ordered update, for good. A member therefore takes over from a distant leader if most
-//! ordered updates come from its own clients.
+//! round trip to every ordered update, for good. A member therefore takes over from a distant leader if its
+//! own site has a quorum, which every ordered update must visit anyway, or if most ordered updates come from
+//! its own clients. In both cases, these must become faster.
 //!
 //! The protocol knows nothing of this rule. The host only lets the leader timeout expire early, and the claim
 //! that `proofs/` proves allows that at any time.
@@ -10,9 +11,9 @@
 //! A partition can still begin during the election. A candidate without a quorum therefore forwards a request
 //! to a peer that has one, which then starts an election of its own.
 
-use crate::protocol::ReplicaState;
+use crate::{protocol::ReplicaState, transport::SITE_ROUND_TRIP_MAX};
 use chinwag_proto::ordered::{Ballot, Phase};
-use std::time::Duration;
+use std::{collections::VecDeque, time::Duration};
 
 /// The score from which a member takes the lead. Each ordered update of its own clients adds 1, and any
 /// other subtracts [`PENALTY`]. With an even load from two sites, chance reaches this score about once in
@@ -32,6 +33,12 @@ const MOVE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the peers have to answer a member that wants to lead, plus one round trip. Then it asks again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The number of consensus rounds of which the fastest shows how far the leader is from a quorum.
+const ROUNDS_MEASURED: usize = 4;
+
+/// A move must save more than this fraction of a round trip, which can be mere jitter.
+const JITTER_DIVISOR: u32 = 8;
+
 /// Decides when a member should take the lead from a working leader.
 #[derive(Debug)]
 pub(super) struct Leadership {
@@ -42,6 +49,10 @@ pub(super) struct Leadership {
     counted: Option<Ballot>,
     /// The last position of the total order that the scores include.
     counted_position: u64,
+    /// The last position of the proposal that is being timed, and when it arrived.
+    timed: Option<(u64, Duration)>,
+    /// How long the present leader has taken for its latest rounds, from the proposal to the decision.
+    rounds: VecDeque<Duration>,
     was_leading: bool,
     paused_until: Duration,
     /// When this member last asked its peers whether they hear it.
@@ -60,10 +71,15 @@ struct Score {
     proposals: usize,
 }
 
-/// What a follower knows when it considers taking the lead.
+/// What a follower knows when it considers taking the lead from a distant leader.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Situation {
-    pub is_leader_distant: bool,
+    pub leader_round_trip: Duration,
+    /// The round trip from this member to its nearest quorum, and whether that is within its site.
+    pub quorum_round_trip: Duration,
+    pub has_near_quorum: bool,
+    /// The time of a sync in a consensus round.
+    pub sync_time: Duration,
     /// Whether this member is ready, and is neither slow nor behind.
     pub is_fit: bool,
     /// Whether this member reaches all members that the leader does.
@@ -91,6 +107,8 @@ impl Leadership {
             others: score,
             counted: None,
             counted_position: 0,
+            timed: None,
+            rounds: VecDeque::new(),
             was_leading: false,
             paused_until: Duration::ZERO,
             asked_at: None,
@@ -98,14 +116,22 @@ impl Leadership {
         }
     }
 
-    /// Returns whether most recent ordered updates have come from the clients of this member.
-    pub fn is_busiest(&self) -> bool {
-        self.own.is_reached()
+    /// Returns whether the ordered updates of this member's clients would be faster if it were the leader.
+    fn would_gain(&self, situation: Situation) -> bool {
+        let Some(&round) = self.rounds.iter().min() else { return false };
+
+        // A round also takes a sync at a voter, and one at the leader.
+        let local_round = SITE_ROUND_TRIP_MAX + situation.sync_time * 2;
+        let own_round = local_round + situation.quorum_round_trip;
+        round > local_round
+            && situation.leader_round_trip + round
+                > own_round + situation.quorum_round_trip / JITTER_DIVISOR
     }
 
     /// Returns what a follower should do while an ordered update of its clients waits for the leader.
     pub fn decide(&self, now: Duration, situation: Situation) -> Move {
-        let is_worthwhile = self.is_busiest() && situation.is_leader_distant;
+        let is_better_site = situation.has_near_quorum || self.own.is_reached();
+        let is_worthwhile = is_better_site && self.would_gain(situation);
         let is_able = situation.is_fit && situation.reaches_all;
         if !is_worthwhile || !is_able || now < self.paused_until {
             return Move::Stay;
@@ -159,6 +185,14 @@ impl Leadership {
         self.counted_position = self.counted_position.max(ordered);
         self.own.count(0, usize::try_from(missed).expect("it is at most `LEAD_SCORE`"));
 
+        if let Some((_, arrived_at)) = self.timed.take_if(|(position, _)| ordered >= *position) {
+            self.rounds.push_front(now - arrived_at);
+            self.rounds.truncate(ROUNDS_MEASURED);
+        }
+        if self.counted.is_some_and(|counted| counted.view != state.durable.acceptor().view) {
+            (self.timed, self.rounds) = Default::default();
+        }
+
         // The leader accepts its own proposal only when it is chosen, and then forgets the requests.
         let latest = match &state.consensus.phase {
             Phase::Leader { proposal, .. } => proposal,
@@ -181,6 +215,9 @@ impl Leadership {
         }
         self.own.count(own, others);
         self.others.count(others, own);
+
+        // Only a member with a waiting client is sure to hear of the decision at once.
+        self.timed = (own > 0 && !is_leading).then_some((proposal.last_position(), now));
     }
 }
 

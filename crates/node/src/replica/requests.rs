@@ -93,7 +93,7 @@ impl Host {
         while let Some((from, bytes)) =
             self.admission.held.release(self.cx.now, self.cx.machine.durable().value_ts())
         {
-            self.on_bytes(from, &bytes, !self.deferred.is_empty())?;
+            self.on_bytes(from, &bytes, /* was_deferred */ false)?;
         }
         Ok(())
     }

@@ -10,8 +10,8 @@
 use super::{HostError, Observer, Step, StepInput, durability::journal::Journal};
 use crate::{
     protocol::{
-        DurableState, Effects, ErasedService, Event, Input, Message, ReplicaState, ServiceVTable,
-        empty_replica,
+        DurableState, Effects, ErasedService, Event, Gossip, Input, Message, ReplicaState,
+        ServiceVTable, empty_replica,
     },
     storage::recovery::{catch_interruption, replay},
     wire::Names,
@@ -195,6 +195,38 @@ impl StateMachine {
             }
         }
         Ok(None)
+    }
+
+    /// Returns a fragment of gossip with the own records that a peer with this window has not been sent.
+    ///
+    /// It is a part of the protocol's answer to a pull, which changes no state.
+    pub fn own_records_for(
+        &mut self,
+        peer: ReplicaId,
+        window: GossipWindow,
+        observer: &mut dyn Observer,
+    ) -> Option<Gossip> {
+        let me = self.node.id;
+        let known = self.durable().replica_ts().with(me, window.sent.get(me));
+        let mut fx = Effects::default();
+        self.node.window = Some(window);
+        self.node.on_pull(&mut self.state, peer, known, &mut fx);
+
+        let (to, Message::Gossip(whole)) = fx.sends.pop()? else { return None };
+        if whole.log.is_empty() {
+            return None;
+        }
+        let fragment = Gossip { asks: false, ..whole.fragment(whole.log.clone()) };
+
+        if observer.wants_steps() {
+            fx.sends.push((to, Message::Gossip(fragment.clone())));
+            self.trace(
+                StepInput::Handled(&Input::Timer(Timer::Gossip { to: peer })),
+                &fx,
+                observer,
+            );
+        }
+        Some(fragment)
     }
 
     /// Calls [`Service::collect_garbage`](chinwag_proto::service::Service::collect_garbage).

@@ -263,7 +263,7 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
     fn claimed_lead(&mut self) {
         info!(
-            "{}: takes the lead, because most ordered updates come from its clients",
+            "{}: takes the lead, because that makes the ordered updates of its site faster",
             self.name()
         );
     }

@@ -4,6 +4,10 @@
 
 use super::*;
 use crate::machine::disk::SimStorage;
+use chinwag_proto::Destination;
+
+/// The longest delay of a link that counts as healthy, in milliseconds.
+const HEALTHY_DELAY_MS_MAX: u64 = 200;
 
 impl<C: Checker> Cluster<C> {
     /// Shows the last step of a host to the checker. `stopped` tells whether the step ended with an error.
@@ -23,6 +27,8 @@ impl<C: Checker> Cluster<C> {
         }
         let gossip = messages.sent.iter().filter(|(_, sent)| matches!(sent, Message::Gossip(_)));
         self.counts.gossip += gossip.count() as u64;
+        self.check_replies(id, &messages.sent);
+        let node = &mut self.nodes[id.index()];
 
         // A replica that has lost state is not checked. An end-to-end run collects the journal entries
         // itself, once they are durable.
@@ -45,6 +51,33 @@ impl<C: Checker> Cluster<C> {
             stopped,
         });
         unreadable
+    }
+
+    /// Checks that the records of a step's replies have left before these, as long as nothing has failed.
+    fn check_replies(&mut self, id: ReplicaId, sent: &[(Destination, Message)]) {
+        let settings = &self.plan.settings;
+        let is_healthy = settings.loss + settings.corrupt + settings.outlier == 0
+            && settings.delay_ms <= HEALTHY_DELAY_MS_MAX
+            && self.plan.faults.iter().all(|fault| self.now < fault.at_ms * 1_000);
+        // An operator, who may remove all peers, is a part of each end-to-end run.
+        if !is_healthy || settings.batch > 0 || settings.replicas == 1 || self.plan.is_end_to_end()
+        {
+            return;
+        }
+
+        for (_, message) in sent {
+            let count = &mut self.nodes[id.index()].own_records_sent;
+            match message {
+                Message::Gossip(gossip) => {
+                    let own = gossip.log.iter().filter(|record| record.origin == id);
+                    *count = own.map(|record| record.key().seq).fold(*count, u64::max);
+                }
+                Message::UpdateReply { ts, .. } if ts.get(id) > *count => {
+                    self.fail("a record leaves before its reply");
+                }
+                _ => {}
+            }
+        }
     }
 
     /// Checks the present state.

@@ -308,6 +308,8 @@ pub struct Node {
     pub backup: Option<SimDisk>,
     /// The messages of the host.
     pub messages: SharedCell<Messages>,
+    /// The number of its own records that it has sent to some peer.
+    pub own_records_sent: u64,
     /// How often audits have compared its value with that of each peer.
     pub comparisons: BTreeMap<ReplicaId, u32>,
     /// The journal entries that the host has written since the last check.
@@ -370,6 +372,7 @@ impl Node {
             backup: None,
             messages: SharedCell::default(),
             comparisons: BTreeMap::new(),
+            own_records_sent: 0,
             written: SharedCell::default(),
             inbox: VecDeque::new(),
             suspect: None,

@@ -63,6 +63,10 @@ impl HeldUpdates {
         true
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.copies.is_empty()
+    }
+
     /// Returns when [`HeldUpdates::release`] has a message, unless further updates are `applied` earlier.
     pub fn deadline(&self, now: Duration, applied: &Timestamp) -> Option<Duration> {
         if self.copies.iter().any(|copy| applied.covers(&copy.prev)) {

@@ -121,6 +121,11 @@ impl Lifecycle {
         self.handshake.retain(|peer| membership.is_member(peer));
     }
 
+    /// Returns whether this peer has confirmed since the start that this replica has lost no state.
+    pub fn has_answer_of(&self, peer: ReplicaId) -> bool {
+        !self.handshake.answers().unanswered().contains(&peer)
+    }
+
     /// Returns whether every peer has confirmed since the start that this replica has lost no state.
     pub fn has_all_answers(&self) -> bool {
         self.handshake.unanswered() == 0
