@@ -9,7 +9,7 @@ use crate::{
     causal::{ClientId, RequestId, Serial, Update},
     node::{DurableState, ReplicaNode, ReplicaState, UpdateClass},
     ordered::assert_storable,
-    service::{Order, Service, ServicePanic},
+    service::{Order, Recent, Service, ServicePanic},
 };
 
 /// Two clocks agree if they differ by at most this time, in milliseconds.
@@ -17,8 +17,8 @@ pub const CLOCK_TOLERANCE_MS: u64 = 2_000;
 
 /// The time of day that a member trusts, in milliseconds since 1970.
 ///
-/// The two times differ only if the member distrusts its own clock, and an even number of clocks gives two
-/// medians. In that case, values expire late rather than early.
+/// The two times differ if no peer has confirmed the member's clock, or if the member distrusts it and an
+/// even number of clocks gives two medians. In these cases, values expire late rather than early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrustedTime {
     /// The member removes the values that have expired at this time.
@@ -27,6 +27,18 @@ pub struct TrustedTime {
     pub latest_ms: u64,
     /// Whether the member's own clock differs from those of most peers.
     pub is_own_clock_wrong: bool,
+}
+
+impl TrustedTime {
+    /// Returns the time of a member that has read no peer's clock since its start. `certain_ms` is a time
+    /// that has surely passed. The member cannot tell a long downtime from a clock that is ahead.
+    pub fn unconfirmed(own_ms: u64, certain_ms: u64) -> Self {
+        Self {
+            earliest_ms: own_ms.min(certain_ms),
+            latest_ms: own_ms.max(certain_ms),
+            is_own_clock_wrong: false,
+        }
+    }
 }
 
 impl ReplicaNode {
@@ -55,8 +67,23 @@ impl ReplicaNode {
         replica: &DurableState<S>,
         now_ms: u64,
     ) -> Result<Option<S::Op>, ServicePanic> {
+        Self::checked_expiry::<S>(now_ms, || replica.value().expiry(now_ms))
+    }
+
+    /// Like [`ReplicaNode::next_expiry`], but for the values that were written lately.
+    pub fn next_recent_expiry<S: Service>(
+        replica: &DurableState<S>,
+        recent: Recent,
+    ) -> Result<Option<S::Op>, ServicePanic> {
+        Self::checked_expiry::<S>(recent.now_ms, || replica.value().recent_expiry(recent))
+    }
+
+    fn checked_expiry<S: Service>(
+        now_ms: u64,
+        find: impl FnOnce() -> Option<S::Op>,
+    ) -> Result<Option<S::Op>, ServicePanic> {
         ServicePanic::catch("expiry", &now_ms, || {
-            let op = replica.value().expiry(now_ms)?;
+            let op = find()?;
             assert!(S::order(&op) == Order::Causal, "the operation is not causal");
             assert_storable::<S>(&op);
             Some(op)

@@ -8,12 +8,14 @@ mod conversion;
 mod keys;
 mod migration;
 mod panics;
+mod recent;
 mod samples;
 
 pub use conversion::Converter;
 pub use keys::Keys;
 pub use migration::MigrateFrom;
 pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic, Unanswered, panic_message, validate};
+pub use recent::Recent;
 pub use samples::{Completed, Model, ModelStep, Property, Samples, SearchSettings, model};
 
 use crate::{
@@ -392,6 +394,24 @@ pub trait Service: Datum + Default {
     fn expiry(&self, now_ms: u64) -> Option<Self::Op> {
         let _ = now_ms;
         None
+    }
+
+    /// Like [`Service::expiry`], but removes only values that were written `recent`ly.
+    ///
+    /// A member that has started alone cannot trust its clock, so it calls `expiry` with a time that is late
+    /// by its downtime. With this method, the values that it has written since then still expire on time.
+    fn recent_expiry(&self, recent: Recent) -> Option<Self::Op> {
+        let _ = recent;
+        None
+    }
+
+    /// Returns whether the answer to a query may include a value whose deadline has passed at `now_ms`.
+    ///
+    /// A replica that cannot remove its overdue values refuses such a query, and the client tries elsewhere.
+    /// `true` is always safe. With the default, the replica answers with the overdue values.
+    fn reads_overdue(&self, query: &Self::Query, now_ms: u64) -> bool {
+        let _ = (query, now_ms);
+        false
     }
 
     /// Returns whether this operation may compute a deadline from its [time](AppliedUpdate::time_ms).

@@ -140,6 +140,14 @@ impl Service for Mail {
         self.notices.expiry(now_ms).map(Op::Expire)
     }
 
+    fn recent_expiry(&self, recent: chinwag::Recent) -> Option<Op> {
+        self.notices.recent_expiry(recent).map(Op::Expire)
+    }
+
+    fn reads_overdue(&self, user: &String, now_ms: u64) -> bool {
+        self.notices.is_overdue(user, now_ms)
+    }
+
     fn samples() -> Samples<Self> {
         let operations = |mail: &Self| {
             let user = || "ann".to_owned();

@@ -80,7 +80,8 @@ pub use chinwag_proto::{
     Refusal,
     causal::{ReplicaId, RequestId, Timestamp},
     service::{
-        AppliedUpdate, Datum, Encoding, Keys, MigrateFrom, Migrations, Order, Service, Timeout,
+        AppliedUpdate, Datum, Encoding, Keys, MigrateFrom, Migrations, Order, Recent, Service,
+        Timeout,
     },
     storage::{KEY_BYTES_MAX, Key, Table, Tables, TupleKey},
 };

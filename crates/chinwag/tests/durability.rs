@@ -92,7 +92,7 @@ fn acknowledged_update_survives_a_power_failure() {
 
     let replies = send(&mut host, MS, &update(1)).unwrap();
 
-    assert!(is_reply(&replies[0].1));
+    assert!(claimed(&replies[0].1).is_some() && is_reply(&replies[1].1));
     assert_eq!(durable(&mut host).get(ReplicaId(0)), 1);
 }
 
@@ -139,7 +139,7 @@ fn reply_waits_until_enough_replicas_hold_the_update() {
 #[test]
 fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
     let mut host = on_disk();
-    assert!(is_reply(&send(&mut host, MS, &update(1)).unwrap()[0].1));
+    assert!(is_reply(&send(&mut host, MS, &update(1)).unwrap()[1].1));
 
     host.storage_mut::<OnDisk>().disk().sync_fails = true;
     let failed = send(&mut host, MS, &update(2));

@@ -332,6 +332,7 @@ fn replies_wait_for_the_common_append() {
 
     let output = host.commit(Duration::ZERO).unwrap();
 
-    assert_eq!(output.messages.len(), 5);
+    // One fragment of gossip has all five records.
+    assert_eq!(output.messages.len(), 1 + 5);
     assert_eq!(host.into_storage::<MemoryStorage>().load().unwrap().batches.len(), 1);
 }

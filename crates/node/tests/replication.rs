@@ -24,10 +24,13 @@ const MEMBERSHIP: Membership = Membership::new(2);
 /// A time late enough after the start that the host may send another pull.
 const LATER: Duration = Duration::from_millis(10);
 
+/// The sizes of a batch with which a record leaves before its reply, and only with the gossip timer.
+const PROMPT: u32 = 0;
+const TIMER_ONLY: u32 = u32::MAX;
+
 type Messages = Vec<(Address, Vec<u8>)>;
 
-/// Creates a host that has already sent its first messages. It gossips after every `batch` updates, or only
-/// on its timer if `batch` is 0.
+/// Creates a host that has already sent its first messages. It gossips after every `batch` updates.
 fn host(id: u16, batch: u32) -> Host {
     let mut config = config(id, MEMBERSHIP);
     config.node.batch = batch;
@@ -153,12 +156,66 @@ fn pull_does_not_retransmit_records_in_flight() {
     assert_eq!((count_pulls(&asked), count_records(&answer)), (1, 0));
 }
 
+#[test]
+fn prompt_fragments_stay_unopened_for_a_gossip_interval() {
+    let (mut rm0, mut rm1) = (host(0, PROMPT), host(1, PROMPT));
+    let sent = [1, 2].map(|number| update(&mut rm0, LATER, number));
+
+    let needs_commit = sent.each_ref().map(|messages| {
+        let input = Input::Message { from: address(0).into(), bytes: &messages[0].1 };
+        rm1.handle_input(LATER, input).unwrap();
+        let needs_commit = rm1.needs_commit();
+        rm1.commit(LATER).unwrap();
+        needs_commit
+    });
+    query(&mut rm1, LATER, 1, 0);
+    let records = [LATER + GOSSIP_INTERVAL - MS, LATER + GOSSIP_INTERVAL].map(|now| {
+        tick(&mut rm1, now);
+        held(&rm1)
+    });
+
+    assert_eq!(sent.each_ref().map(count_records), [1, 1]);
+    assert_eq!((needs_commit, records), ([true, false], [0, 2]));
+    assert_eq!(count_records(&tick(&mut rm0, LATER + GOSSIP_INTERVAL)), 0);
+}
+
+#[test]
+fn prompt_fragments_are_opened_when_they_are_needed() {
+    let needs: [fn(&mut Host); _] = [
+        |host| assert_eq!(count_pulls(&query(host, LATER, 1, 1)), 0),
+        |host| drop(update(host, LATER, 7)),
+        |host| {
+            host.begin_stop(LATER);
+            tick(host, LATER);
+        },
+    ];
+
+    for need in needs {
+        let (mut rm0, mut rm1) = (host(0, PROMPT), host(1, PROMPT));
+        deliver(&mut rm1, LATER, 0, &update(&mut rm0, LATER, 1));
+
+        need(&mut rm1);
+
+        assert_eq!(held(&rm1), 1);
+    }
+}
+
+#[test]
+fn blocked_query_does_not_wait_for_an_unopened_fragment() {
+    let (mut rm0, mut rm1) = (host(0, PROMPT), host(1, PROMPT));
+    query(&mut rm1, LATER, 1, 1);
+
+    deliver(&mut rm1, LATER, 0, &update(&mut rm0, LATER, 1));
+
+    assert_eq!(held(&rm1), 1);
+}
+
 /// Small steps let the host serve clients in between. The next step is due immediately, without waiting for
 /// the gossip timer.
 #[test]
 fn backlog_is_sent_and_discarded_in_small_steps() {
-    let mut rm0 = host(0, 0);
-    let mut rm1 = host(1, 0);
+    let mut rm0 = host(0, TIMER_ONLY);
+    let mut rm1 = host(1, TIMER_ONLY);
     let backlog = BACKLOG_RECORDS_MIN + 2 * STEP_RECORDS_MAX;
     for number in 1..=backlog as u64 {
         update(&mut rm0, LATER, number);
@@ -180,8 +237,8 @@ fn backlog_is_sent_and_discarded_in_small_steps() {
 
 #[test]
 fn silent_peer_gets_no_records_until_it_asks() {
-    let mut rm0 = host(0, 0);
-    let mut rm1 = host(1, 0);
+    let mut rm0 = host(0, TIMER_ONLY);
+    let mut rm1 = host(1, TIMER_ONLY);
     for number in 1..=1_000 {
         update(&mut rm0, LATER, number);
     }
@@ -235,8 +292,8 @@ fn gap_is_not_requested_twice_at_once() {
 /// The backlog exceeds the flow-control window. The clock stands still, so no timer fires.
 #[test]
 fn long_backlog_needs_no_timer() {
-    let mut rm0 = host(0, 0);
-    let mut rm1 = host(1, 0);
+    let mut rm0 = host(0, TIMER_ONLY);
+    let mut rm1 = host(1, TIMER_ONLY);
     for number in 1..=20_000 {
         update(&mut rm0, LATER, number);
     }
@@ -268,8 +325,8 @@ fn query_beyond(host: &mut Host, now: Duration, number: u64, depends_on: [u64; 2
 /// Clients write to one replica and read from the other. None of them waits for a timer.
 #[test]
 fn each_query_pulls_its_dependencies_at_once() {
-    let mut rm0 = host(0, 0);
-    let mut rm1 = host(1, 0);
+    let mut rm0 = host(0, TIMER_ONLY);
+    let mut rm1 = host(1, TIMER_ONLY);
     for number in 1..=20 {
         update(&mut rm0, LATER, number);
         let asked = query(&mut rm1, LATER, number, number);
@@ -284,7 +341,7 @@ fn each_query_pulls_its_dependencies_at_once() {
 /// increasing intervals.
 #[test]
 fn pulls_for_impossible_dependencies_are_limited() {
-    let mut rm1 = host(1, 0);
+    let mut rm1 = host(1, TIMER_ONLY);
     let mut asked = vec![(LATER, count_pulls(&query(&mut rm1, LATER, 1, 77)))];
     let mut now = LATER;
     while now < LATER + GOSSIP_INTERVAL * 10 {
@@ -299,7 +356,7 @@ fn pulls_for_impossible_dependencies_are_limited() {
 
 #[test]
 fn replica_never_pulls_from_itself() {
-    let mut rm1 = host(1, 0);
+    let mut rm1 = host(1, TIMER_ONLY);
     let output = query_beyond(&mut rm1, LATER, 1, [0, 77]);
 
     assert_eq!(output.messages, []);
@@ -308,7 +365,7 @@ fn replica_never_pulls_from_itself() {
 
 #[test]
 fn member_holds_a_limited_number_of_polls() {
-    let mut member = host(0, 0);
+    let mut member = host(0, TIMER_ONLY);
     let progress = ReadReplicaProgress {
         replica_ts: MEMBERSHIP.zero(),
         discarded: MEMBERSHIP.zero(),

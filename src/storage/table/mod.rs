@@ -291,6 +291,18 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
             .filter(move |(key, _)| key.first().borrow() == first)
     }
 
+    /// Returns the keys whose first part is at least this one. It can panic like [`Table::with_prefix`].
+    #[doc(hidden)]
+    pub fn keys_from(
+        &self,
+        first: &K::First,
+    ) -> Box<dyn DoubleEndedIterator<Item = Cow<'_, K>> + '_>
+    where
+        K: TupleKey<First: Key>,
+    {
+        self.range_keys((key::prefix_range::<K>(first).0, Bound::Unbounded))
+    }
+
     /// Converts all rows, for a [migration](crate::service::MigrateFrom). Rows on disk are converted while
     /// the new table is written, so they need not fit into memory.
     pub fn map_values<W>(self, convert: impl Fn(V) -> W + Send + Sync + 'static) -> Table<K, W>

@@ -119,7 +119,8 @@ fn blocked_records_leave_room_for_other_updates() {
     write_many(&cluster);
     let mut roaming = cluster.client_of(1, TIMEOUT);
     roaming.update(1).unwrap();
-    roaming.set_route(Route::Only(ReplicaId(2)));
+    // rm2 has got the record before the reply.
+    roaming.set_route(Route::Only(ReplicaId(3)));
     let too_early = roaming.update(1).unwrap_err();
     cluster.pass(200 * MS);
     roaming.update(1).unwrap();

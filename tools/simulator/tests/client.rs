@@ -188,6 +188,7 @@ fn requests_are_sent_once_by_default() {
 
 /// Sends two updates to rm0 that no other replica receives. Returns the token of their session.
 fn lose_two_updates(cluster: &SharedCluster<Counter>) -> SessionToken {
+    cluster.isolate(&[0]);
     let mut client = cluster.client(0, TIMEOUT);
     client.set_route(Route::Only(ReplicaId(0)));
     client.update(1).unwrap();

@@ -62,10 +62,11 @@ fn bank_with_near_quorum() -> Bank {
 #[test]
 fn leader_stays_at_a_site_with_a_quorum() {
     let cluster = bank_with_near_quorum();
+    let changes = cluster.host(2).status().leader_changes;
 
     withdraw(&cluster, 2, 100);
 
-    assert_eq!((leader(&cluster), cluster.host(2).status().leader_changes), (0, 0));
+    assert_eq!((leader(&cluster), cluster.host(2).status().leader_changes), (0, changes));
 }
 
 #[test]

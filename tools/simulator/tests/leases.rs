@@ -117,15 +117,6 @@ fn member_remembers_the_clocks_of_lost_peers() {
     assert_eq!(world.texts(PRESENCE), [["here"]; 3]);
 }
 
-#[test]
-fn member_that_stays_alone_deletes_by_its_own_clock() {
-    let mut world = boot_with_a_wrong_clock(200_000);
-
-    world.pass(100_000);
-
-    assert_eq!(world.texts(PRESENCE), [vec![], vec!["here"], vec!["here"]]);
-}
-
 /// An expiry is an update. If a stopping member created one, it might fail to hand it over, and sessions
 /// would depend on an unavailable update. The crashed peer makes the stop last beyond the key's deadline.
 #[test]

@@ -7,6 +7,7 @@ mod audits;
 mod blocked;
 mod busy;
 mod client;
+mod clocks;
 mod end_to_end;
 mod isolation;
 mod large;

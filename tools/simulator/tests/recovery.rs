@@ -98,9 +98,27 @@ fn intact_replica_restarts_without_its_peers() {
     cluster.isolate(&[0]);
     cluster.restart(0);
 
-    assert!(!takes_update(&cluster, 0), "its peers had no time to answer");
+    cluster.pass(40 * ROUND);
+    assert!(!takes_update(&cluster, 0), "its network may still come up");
     cluster.pass(4 * ROUND);
     assert!(takes_update(&cluster, 0));
+}
+
+#[test]
+fn old_copy_takes_no_update_while_its_network_is_late() {
+    let cluster = cluster();
+    let old = cluster.disk(0);
+    write(&cluster, 0, 1);
+    cluster.pass(2 * ROUND);
+
+    cluster.isolate(&[0]);
+    cluster.restart_on(0, old);
+    cluster.pass(30 * ROUND);
+    let is_taken = takes_update(&cluster, 0);
+    cluster.isolate(&[]);
+    cluster.pass(12 * ROUND);
+
+    assert_eq!((is_taken, cluster.has_stopped(0)), (false, true));
 }
 
 #[test]
@@ -143,7 +161,7 @@ fn original_does_not_serve_after_its_copy_has() {
 }
 
 fn write(cluster: &Cluster, replica: u16, updates: u64) {
-    let mut client = cluster.client_of(replica, 50 * ROUND);
+    let mut client = cluster.client_of(replica, 100 * ROUND);
     for _ in 0..updates {
         client.update(1).unwrap();
     }

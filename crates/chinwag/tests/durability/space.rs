@@ -26,7 +26,7 @@ fn update(number: u64) -> Vec<u8> {
 /// number of that update.
 fn fill(host: &mut Host, now: Duration, first: u64) -> u64 {
     for number in first.. {
-        let packet = send(host, now, &update(number)).unwrap().swap_remove(0).1;
+        let packet = send(host, now, &update(number)).unwrap().pop().unwrap().1;
         if !is_reply(&packet) {
             let refused = Message::Refused { id: request(number), reason: Refusal::DiskFull };
             assert_eq!(packet, Packet::Message(refused));
@@ -113,6 +113,6 @@ fn checkpoint_is_postponed_on_a_full_disk() {
     assert!(matches!(full, Err(HostError::Storage(StorageError::NoSpace { .. }))));
 
     host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
-    assert!(is_reply(&send(&mut host, MS, &update(2)).unwrap()[0].1));
+    assert!(is_reply(&send(&mut host, MS, &update(2)).unwrap()[1].1));
     assert_eq!(durable(&mut host).get(ReplicaId(0)), 2);
 }

@@ -350,7 +350,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::Overloaded => {
             "too many requests are waiting, at the replica or in this client, or updates of this client made \
-             the service panic. Try again later"
+             the service panic, or the replica cannot remove an expired value that the query reads. Try \
+             again later"
         }
         Refusal::OutsideWindow { .. } => {
             "the update or its session token is too old for the replica, or the replica has been cut off \

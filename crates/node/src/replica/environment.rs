@@ -75,9 +75,7 @@ impl Host {
     /// Sets the wall-clock time, in milliseconds since 1970. Call this before the first input, and regularly
     /// from then on. Without it, no value expires.
     pub fn set_time_of_day(&mut self, now: Duration, time_ms: u64) {
-        if self.role.is_member() {
-            self.expiry.set_clock(now, time_ms);
-        }
+        self.expiry.set_clock(now, time_ms);
     }
 
     /// Sets how many datagrams the transport has dropped by itself, for the status.

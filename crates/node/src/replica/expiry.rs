@@ -3,16 +3,24 @@
 //! A wrong clock could remove values too early, so the member also tracks the clocks of its peers. The
 //! protocol decides which time to trust, and makes the update that removes the values.
 //!
+//! Until it has read one of these, its own clock is *unconfirmed*. It then removes values by its *certain
+//! time*: the last trusted time that it has stored, plus its uptime. Only values that were written since its
+//! start expire by the clock that gave them their deadlines, because an offset cancels out.
+//!
+//! A replica that is left with overdue values refuses the queries that would read them. If it hid these
+//! values instead, a client could overwrite live data that it believes to be absent.
+//!
 //! See `src/node/expiry.rs` for these decisions, and `maintenance.rs` for the code that runs a sweep.
 
-use super::{parts::HostParts, peers::Peers};
-use crate::{transport::TimeOfDay, wire::ClockReading};
+use super::{HostError, parts::HostParts, peers::Peers};
+use crate::{storage::stored_time, transport::TimeOfDay, wire::ClockReading};
 use chinwag_proto::{
     causal::ReplicaId,
     node::{CLOCK_TOLERANCE_MS, TrustedTime},
+    service::Recent,
 };
-use std::{collections::BTreeMap, time::Duration};
-use tracing::{info, warn};
+use std::{collections::BTreeMap, mem, time::Duration};
+use tracing::info;
 
 /// How often a member looks for overdue values. Each removal costs a write to the journal.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
@@ -24,10 +32,15 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 /// that usually only one member removes a value.
 const STAGGER: Duration = Duration::from_millis(400);
 
-/// How long a starting member waits for a peer's clock reading before it trusts its own clock alone. After a
-/// boot, the clock is wrong just while the network is down, because NTP needs the network too. This allows a
-/// minute for the network, and time to connect.
-const COMPARISON_TIMEOUT: Duration = Duration::from_secs(90);
+/// How long a value may be overdue before its reads are refused, on top of the delay of the removals.
+const USUAL_DELAY_MS: u64 = 1_000;
+
+/// Each sweep of recent values searches this far back again, because a write can arrive after its deadline.
+const RECENT_OVERLAP_MS: u64 = 2_000;
+
+/// How often a member stores its time. After a crash, its certain time is late by at most this much more than
+/// its downtime.
+const STORE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The longest time for which a starting member ignores clients, while it removes the values that expired
 /// when it was down.
@@ -39,18 +52,41 @@ pub(super) struct Expiry {
     /// `None` until `Host::set_time_of_day` is first called.
     own_clock: Option<TimeOfDay>,
     peer_clocks: BTreeMap<ReplicaId, TimeOfDay>,
+    /// The stored time, advanced by the uptime.
+    certain_clock: Option<TimeOfDay>,
     started_at: Duration,
     sweep_at: Duration,
+    store_at: Duration,
+    /// The time up to which the recent values are removed.
+    recent_swept_ms: u64,
+    /// A time at which the replica has overdue values that it should have removed, as of the last sweep.
+    overdue_ms: Option<u64>,
     has_backlog: bool,
     /// True once a sweep since the start has left no overdue values.
     has_swept: bool,
     /// True if the member has been the only one since its start, and so has had to trust its clock.
     was_only_member: bool,
-    /// Whether the log says that the member acts on its clock alone, and no peer has been heard since.
+    /// Whether the log says that the only member acts on its clock alone.
     has_reported_alone: bool,
 }
 
+/// The times of one sweep, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Sweep {
+    /// A member removes the values that have expired by this time. `None` at a read replica.
+    pub cutoff_ms: Option<u64>,
+    /// The further values that a member with an unconfirmed clock removes.
+    pub recent: Option<Recent>,
+    /// The values that have expired by this time should be gone.
+    pub overdue_ms: u64,
+}
+
 impl Expiry {
+    pub fn start(cx: &mut HostParts) -> Self {
+        let stored_ms = cx.journal.storage_mut().scratch().and_then(stored_time::load);
+        Self { certain_clock: stored_ms.map(|ms| TimeOfDay::new(cx.now, ms)), ..Self::default() }
+    }
+
     pub fn set_clock(&mut self, now: Duration, time_ms: u64) {
         if self.own_clock.replace(TimeOfDay::new(now, time_ms)).is_none() {
             self.started_at = now;
@@ -68,13 +104,18 @@ impl Expiry {
             && round_trip <= Duration::from_millis(CLOCK_TOLERANCE_MS)
         {
             self.peer_clocks.insert(peer, TimeOfDay::new(now - round_trip / 2, reading.time_ms));
-            self.has_reported_alone = false;
         }
     }
 
     /// Returns the time to trust, given this member's clock and those of the reachable peers.
     pub fn time(&self, cx: &HostParts, peers: &Peers) -> Option<TrustedTime> {
-        let own_ms = self.own_clock?.at(cx.now);
+        // A read replica sets no deadlines, and nothing checks its clock.
+        let own_ms = self.own_clock.filter(|_| !cx.machine.node().is_read_replica())?.at(cx.now);
+        if !self.is_confirmed(cx) {
+            let certain_ms = self.certain_clock.map_or(0, |clock| clock.at(cx.now));
+            return Some(TrustedTime::unconfirmed(own_ms, certain_ms));
+        }
+
         let mut peers_ms = self.times_ms(cx.now, reachable_peers(cx, peers));
 
         // A cut must not make the member forget that its clock is ahead. The old readings may be wrong by
@@ -92,53 +133,81 @@ impl Expiry {
         clocks.map(|clock| clock.at(now)).collect()
     }
 
-    /// Returns whether the member has started so recently that its network may still be coming up.
-    pub fn is_starting(&self, now: Duration) -> bool {
-        now < self.started_at + COMPARISON_TIMEOUT
+    /// Returns whether a peer could contradict the member's clock by now, or there is none to do so.
+    fn is_confirmed(&self, cx: &HostParts) -> bool {
+        !self.peer_clocks.is_empty() || self.was_only_member || is_only_member(cx)
     }
 
-    /// Returns whether the member has just started, and a peer may still contradict its clock.
-    pub fn awaits_comparison(&self, now: Duration) -> bool {
-        self.peer_clocks.is_empty() && !self.was_only_member && self.is_starting(now)
+    /// Returns for how long the replica has been running.
+    pub fn uptime(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.started_at)
     }
 
-    /// Logs once if the member removes values although no peer can check its clock.
-    pub fn on_removal(&mut self, cx: &HostParts, peers: &Peers) {
-        if self.has_reported_alone || !self.times_ms(cx.now, reachable_peers(cx, peers)).is_empty()
-        {
-            return;
+    /// Stores the time that has surely passed, if that is due or the member `is_stopping`.
+    pub fn store_time(
+        &mut self,
+        cx: &mut HostParts,
+        peers: &Peers,
+        is_stopping: bool,
+    ) -> Result<(), HostError> {
+        // The only member has nothing but its own clock, and one that has never had a peer knows no time.
+        let is_known = !self.peer_clocks.is_empty() || self.certain_clock.is_some();
+        if (cx.now < self.store_at && !is_stopping) || !is_known || is_only_member(cx) {
+            return Ok(());
         }
+        let Some(time) = self.time(cx, peers) else { return Ok(()) };
+        let time_ms = match self.certain_clock {
+            Some(clock) if !self.is_confirmed(cx) => clock.at(cx.now),
+            _ => time.earliest_ms,
+        };
 
-        self.has_reported_alone = true;
-        if is_only_member(cx) {
+        self.store_at = cx.now + STORE_INTERVAL;
+        let Some(disk) = cx.journal.storage_mut().scratch() else { return Ok(()) };
+        Ok(stored_time::store(disk, time_ms)?)
+    }
+
+    /// Logs once if the only member removes values, because no peer can check its clock.
+    pub fn on_removal(&mut self, cx: &HostParts) {
+        if is_only_member(cx) && !mem::replace(&mut self.has_reported_alone, true) {
             info!("this member has no peer, so it deletes expired values by its own clock alone");
-        } else {
-            warn!(
-                "this member hears no peer, so it deletes expired values by its own clock alone. If that \
-                 clock is ahead, they expire early at all replicas"
-            );
         }
     }
 
-    /// Begins a sweep if one is due, and returns its cutoff in milliseconds since 1970. This member should
-    /// remove the values that have expired by then.
-    pub fn begin_sweep(&mut self, cx: &HostParts, peers: &Peers) -> Option<u64> {
-        if cx.now < self.sweep_at {
-            return None;
-        }
+    /// Begins a sweep if one is due.
+    pub fn begin_sweep(&mut self, cx: &HostParts, peers: &Peers) -> Option<Sweep> {
+        let own_ms = self.own_clock.filter(|_| cx.now >= self.sweep_at)?.at(cx.now);
 
-        self.was_only_member |= is_only_member(cx);
         self.has_backlog = false;
         self.sweep_at =
             cx.now + if self.delays_clients(cx.now) { BACKLOG_PAUSE } else { SWEEP_INTERVAL };
+        let Some(time) = self.time(cx, peers) else {
+            return Some(Sweep {
+                cutoff_ms: None,
+                recent: None,
+                overdue_ms: own_ms.saturating_sub(USUAL_DELAY_MS),
+            });
+        };
+        self.was_only_member |= is_only_member(cx);
 
         // Wait one more millisecond, because the time of an update is rounded down.
         let mut delay = Duration::from_millis(1);
         for _ in reachable_peers(cx, peers).filter(|peer| *peer < cx.machine.node().id) {
             delay += STAGGER + peers.longest_round_trip();
         }
-        let delay_ms: u64 = delay.as_millis().try_into().ok()?;
-        Some(self.time(cx, peers)?.earliest_ms.saturating_sub(delay_ms))
+        let delayed = |ms: u64| ms.saturating_sub(millis(delay));
+
+        let cutoff_ms = delayed(time.earliest_ms);
+        let recent = (!self.is_confirmed(cx)).then(|| {
+            // This follows a jump of the clock, so that it never includes an older value.
+            let written_from_ms = time.latest_ms.saturating_sub(millis(self.uptime(cx.now)));
+            let now_ms = delayed(time.latest_ms);
+            let swept_ms = self.recent_swept_ms.min(now_ms).saturating_sub(RECENT_OVERLAP_MS);
+            Recent { written_from_ms, deadlines_from_ms: swept_ms.max(written_from_ms), now_ms }
+        });
+
+        let overdue_ms =
+            recent.map_or(cutoff_ms, |recent| recent.now_ms).saturating_sub(USUAL_DELAY_MS);
+        Some(Sweep { cutoff_ms: Some(cutoff_ms), recent, overdue_ms })
     }
 
     /// Notes that a removal has left overdue values.
@@ -147,9 +216,20 @@ impl Expiry {
         self.sweep_at = now + BACKLOG_PAUSE;
     }
 
-    /// Notes that no value is overdue.
-    pub fn on_swept(&mut self) {
-        self.has_swept = true;
+    /// Notes that this sweep has found nothing more to remove.
+    pub fn on_complete(&mut self, sweep: Sweep) {
+        self.recent_swept_ms = sweep.recent.map_or(0, |recent| recent.now_ms);
+    }
+
+    /// Notes whether this sweep has left values that should be gone.
+    pub fn end_sweep(&mut self, sweep: Sweep, has_overdue: bool) {
+        self.overdue_ms = has_overdue.then_some(sweep.overdue_ms);
+        self.has_swept |= !has_overdue && !self.has_backlog;
+    }
+
+    /// Returns the time by which a query must not read overdue values, if the replica has any.
+    pub fn overdue_ms(&self) -> Option<u64> {
+        self.overdue_ms
     }
 
     /// Returns whether clients must wait, because they could read values that expired while the member was
@@ -163,6 +243,10 @@ impl Expiry {
     pub fn deadline(&self) -> Option<Duration> {
         self.has_backlog.then_some(self.sweep_at)
     }
+}
+
+fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
 fn is_only_member(cx: &HostParts) -> bool {

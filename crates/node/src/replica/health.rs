@@ -13,6 +13,9 @@ use std::time::Duration;
 /// congest the link so much that contact is lost again and again, and readiness must not flap with it.
 pub(super) const CATCH_UP_PATIENCE: Duration = Duration::from_secs(15);
 
+/// How long after a boot the network may still be coming up: a minute, and time to connect.
+const NETWORK_START_MAX: Duration = Duration::from_secs(90);
+
 /// How long a member stays [`Readiness::Slow`] after the reason has gone, so that a few fast syncs, or a
 /// stall of a peer, do not bring its clients back.
 const SLOW_HELD_FOR: Duration = Duration::from_secs(4);
@@ -168,7 +171,7 @@ impl Host {
         let replica = self.cx.machine.durable();
         match &self.role {
             Role::Member(_) => {
-                let is_starting = self.expiry.is_starting(self.cx.now);
+                let is_starting = self.expiry.uptime(self.cx.now) < NETWORK_START_MAX;
                 self.peers.progress_since_start(self.cx.now, replica.value_ts(), is_starting)
             }
             Role::ReadReplica(read_replica) => {

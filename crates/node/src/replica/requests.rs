@@ -16,6 +16,7 @@ use crate::{
 use chinwag_proto::{
     Destination, Refusal, Sender, Timer,
     causal::{ReplicaId, RequestId},
+    service::{Service, ServicePanic},
 };
 use tracing::debug;
 
@@ -49,7 +50,7 @@ impl Host {
         if matches!(sender, Sender::FrontEnd(_)) && self.expiry.delays_clients(envelope.now) {
             // Clients wait until the values that expired during the downtime are removed. The timer for that
             // may not have fired yet, so try it now.
-            self.remove_overdue()?;
+            self.sweep()?;
             if self.expiry.delays_clients(envelope.now) {
                 return Ok(Some(DropReason::Starting));
             }
@@ -66,6 +67,7 @@ impl Host {
             is_installing,
             has_unreachable_dependency: self.has_unreachable_dependency(&message),
             is_stopping: self.handover.is_some(),
+            reads_overdue: self.reads_overdue(&message),
             can_order: self.peers.can_order(envelope.now),
         };
 
@@ -207,6 +209,18 @@ impl Host {
         if reason != Refusal::Outdated {
             self.cx.observer.dropped(counted_as);
         }
+    }
+
+    /// Returns whether a message is a query that may read a value which should have expired.
+    fn reads_overdue(&self, message: &Message) -> bool {
+        let (Message::Query { query, .. }, Some(now_ms)) = (message, self.expiry.overdue_ms())
+        else {
+            return false;
+        };
+        let value = self.cx.machine.durable().value();
+        // After a panic, the handler finds out whether the query has an answer.
+        ServicePanic::catch("reads_overdue", query, || value.reads_overdue(query, now_ms))
+            .unwrap_or(false)
     }
 
     /// Returns whether a message is an update with dependencies that this replica lacks and cannot get.

@@ -7,7 +7,7 @@
 use super::{Change, Data, DataTable, Field, Register};
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
-    service::{AppliedUpdate, Datum},
+    service::{AppliedUpdate, Datum, Recent},
     storage::{Key, Table, Tables},
 };
 use derive_where::derive_where;
@@ -39,7 +39,7 @@ pub(crate) const NEVER_MS: u64 = 1 << 63;
 /// #     pub use chinwag_service::*;
 /// #     pub mod services { pub use chinwag_service::{demos::*, store::*}; }
 /// # }
-/// use chinwag::{AppliedUpdate, Service, crdt::{Expiring, Expiry}};
+/// use chinwag::{AppliedUpdate, Recent, Service, crdt::{Expiring, Expiry}};
 /// use serde::{Deserialize, Serialize};
 ///
 /// /// The room of each person who has reported in the last 30 seconds.
@@ -68,6 +68,14 @@ pub(crate) const NEVER_MS: u64 = 1 << 63;
 ///
 ///     fn expiry(&self, now_ms: u64) -> Option<Op> {
 ///         self.0.expiry(now_ms).map(Op::Expire)
+///     }
+///
+///     fn recent_expiry(&self, recent: Recent) -> Option<Op> {
+///         self.0.recent_expiry(recent).map(Op::Expire)
+///     }
+///
+///     fn reads_overdue(&self, who: &String, now_ms: u64) -> bool {
+///         self.0.is_overdue(who, now_ms)
 ///     }
 ///
 ///     fn is_decision(op: &Op) -> bool {
@@ -134,8 +142,20 @@ impl<T: Datum, K: Key + Datum> Expiring<T, K> {
     /// Returns the update for [`Service::expiry`](chinwag_proto::service::Service::expiry) to send, or `None`
     /// if no entry is overdue at `now_ms` (milliseconds since 1970).
     pub fn expiry(&self, now_ms: u64) -> Option<Expiry<K>> {
-        let expired = self.deadlines.overdue(now_ms);
-        (!expired.is_empty()).then_some(Expiry { now_ms, expired })
+        self.recent_expiry(Recent::all(now_ms))
+    }
+
+    /// Returns the update for [`Service::recent_expiry`](chinwag_proto::service::Service::recent_expiry).
+    pub fn recent_expiry(&self, recent: Recent) -> Option<Expiry<K>> {
+        let is_recent = |key: &K| self.entries.get(key).is_some_and(|row| row.is_recent(recent));
+        let expired = self.deadlines.overdue(recent, is_recent);
+        (!expired.is_empty()).then_some(Expiry { now_ms: recent.now_ms, expired })
+    }
+
+    /// Returns whether an entry has a value that is overdue at `now_ms`, for
+    /// [`Service::reads_overdue`](chinwag_proto::service::Service::reads_overdue).
+    pub fn is_overdue(&self, key: &K, now_ms: u64) -> bool {
+        self.entries.get(key).is_some_and(|row| row.is_overdue(now_ms))
     }
 
     /// Applies an [`Expiry`]: removes the overdue values that the replica which issued it had seen.
@@ -191,6 +211,10 @@ impl<T> Change<Timed<T>> {
     fn deadline_ms(&self) -> Option<u64> {
         self.time_ms.checked_add(self.value.ttl_ms?).filter(|ms| *ms < NEVER_MS)
     }
+
+    fn is_overdue(&self, now_ms: u64) -> bool {
+        self.deadline_ms().is_some_and(|ms| ms <= now_ms)
+    }
 }
 
 impl<T> Register<Timed<T>> {
@@ -198,13 +222,22 @@ impl<T> Register<Timed<T>> {
         self.0.0.iter().filter_map(Change::deadline_ms).collect()
     }
 
+    pub(crate) fn is_overdue(&self, now_ms: u64) -> bool {
+        self.0.0.iter().any(|change| change.is_overdue(now_ms))
+    }
+
+    /// Returns whether all overdue values are recent. An expiry cannot remove only some of them.
+    pub(crate) fn is_recent(&self, recent: Recent) -> bool {
+        let mut overdue = self.0.0.iter().filter(|change| change.is_overdue(recent.now_ms));
+        overdue.all(|change| change.time_ms >= recent.written_from_ms)
+    }
+
     /// Removes the overdue values that the expiry has seen. A concurrent value must stay even if it is
     /// overdue, because other replicas may receive it only after the expiry.
     pub(crate) fn expire<K>(&mut self, update: AppliedUpdate<'_, Expiry<K>>) {
-        self.0.0.retain(|change| {
-            let is_overdue = change.deadline_ms().is_some_and(|ms| ms <= update.op.now_ms);
-            !(is_overdue && change.is_seen_by(update))
-        });
+        self.0
+            .0
+            .retain(|change| !(change.is_overdue(update.op.now_ms) && change.is_seen_by(update)));
     }
 }
 
@@ -247,8 +280,9 @@ impl<K: Key + Datum> Deadlines<K> {
         self.rows.is_empty()
     }
 
-    /// Returns the keys of the rows that have been overdue longest, up to the limits of one [`Expiry`].
-    pub fn overdue(&self, now_ms: u64) -> Vec<K> {
+    /// Returns the keys of the selected rows that have been overdue longest, up to the limits of one
+    /// [`Expiry`]. `is_recent` must call [`Register::is_recent`] for the row with a key.
+    pub fn overdue(&self, recent: Recent, is_recent: impl Fn(&K) -> bool) -> Vec<K> {
         let mut keys = Vec::new();
         // Even in an empty table, a scan would have to step over the removed rows that are still on disk.
         if self.is_empty() {
@@ -256,13 +290,22 @@ impl<K: Key + Datum> Deadlines<K> {
         }
 
         let mut encoded = Vec::new();
-        for row in self.rows.range_keys(..).take(EXPIRY_ROWS_MAX) {
+        let rows = match recent.deadlines_from_ms {
+            0 => self.rows.range_keys(..),
+            from_ms => self.rows.keys_from(&from_ms),
+        };
+        for row in rows {
             let (deadline_ms, key) = row.into_owned();
-            if deadline_ms > now_ms || encoded.len() >= EXPIRY_KEY_BYTES {
+            let is_full = keys.len() == EXPIRY_ROWS_MAX || encoded.len() >= EXPIRY_KEY_BYTES;
+            if deadline_ms > recent.now_ms || is_full {
                 break;
             }
-            key.encode(&mut encoded);
-            keys.push(key);
+
+            // An ordinary sweep takes every row, and need not read it.
+            if recent.written_from_ms == 0 || is_recent(&key) {
+                key.encode(&mut encoded);
+                keys.push(key);
+            }
         }
         keys
     }

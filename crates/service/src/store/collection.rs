@@ -14,7 +14,7 @@ use super::{
 use crate::crdt::{Data, Deadlines, Expiry, Place, Register, Timed};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Serial, Timestamp},
-    service::{AppliedUpdate, Datum},
+    service::{AppliedUpdate, Datum, Recent},
     storage::{Key, Tables},
 };
 use derive_where::derive_where;
@@ -166,9 +166,25 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         self.deadlines.replace(&key, &before, &row.deadlines());
     }
 
-    /// Returns the first rows with overdue values.
-    pub fn overdue(&self, now_ms: u64) -> Vec<RowKey<N>> {
-        self.deadlines.overdue(now_ms)
+    /// Returns the first of the selected rows with overdue values.
+    pub fn overdue(&self, recent: Recent) -> Vec<RowKey<N>> {
+        let is_recent =
+            |key: &RowKey<N>| self.table.rows.get(key).is_some_and(|row| row.is_recent(recent));
+        self.deadlines.overdue(recent, is_recent)
+    }
+
+    /// Returns whether a visible row of a key has an overdue value.
+    pub fn has_overdue(
+        &self,
+        key: &str,
+        stats: &CollectionStats,
+        hidden: Vec<&Timestamp>,
+        now_ms: u64,
+    ) -> bool {
+        stats.expiring_rows > 0
+            && self
+                .rows(key, stats, Bound::Included(N::least()), hidden)
+                .any(|(_, row)| row.is_overdue(now_ms))
     }
 
     /// Removes the overdue values of a row.

@@ -2,9 +2,12 @@
 //! update, so that all replicas remove the same ones. Leases of locks expire by consensus instead, in
 //! `locks.rs`.
 
-use super::{Collections, Store, StoreOp, counters::AdditionName};
+use super::{
+    Collections, ElementPage, KeyRow, Page, Store, StoreOp, StoreQuery, batch::ValueKind,
+    counters::AdditionName,
+};
 use crate::crdt::{Expiry, Place};
-use chinwag_proto::service::AppliedUpdate;
+use chinwag_proto::service::{AppliedUpdate, Recent};
 use serde::{Deserialize, Serialize};
 
 /// Identifies something that has expired under a key: its value, or one addition, element or field.
@@ -29,18 +32,59 @@ enum Part {
 impl Store {
     /// Returns the update that removes overdue rows, if there are any. Each kind of value has its own limit,
     /// so that a backlog of one kind does not delay the others.
-    pub(super) fn next_expiry(&self, now_ms: u64) -> Option<StoreOp> {
+    pub(super) fn next_expiry(&self, recent: Recent) -> Option<StoreOp> {
         let Collections { counters, sets, maps, lists } = &self.collections;
         let mut expired = Vec::new();
-        for key in self.deadlines.overdue(now_ms) {
+        let is_recent =
+            |key: &String| self.keys.rows.get(key).is_some_and(|row| row.text.is_recent(recent));
+        for key in self.deadlines.overdue(recent, is_recent) {
             expired.push(Expired { key, part: Part::Value });
         }
-        expired.extend(expired_parts(counters.overdue(now_ms), Part::Addition));
-        expired.extend(expired_parts(sets.overdue(now_ms), Part::Element));
-        expired.extend(expired_parts(maps.overdue(now_ms), Part::Field));
-        expired.extend(expired_parts(lists.overdue(now_ms), Part::Place));
+        expired.extend(expired_parts(counters.overdue(recent), Part::Addition));
+        expired.extend(expired_parts(sets.overdue(recent), Part::Element));
+        expired.extend(expired_parts(maps.overdue(recent), Part::Field));
+        expired.extend(expired_parts(lists.overdue(recent), Part::Place));
 
-        (!expired.is_empty()).then_some(StoreOp::Expire(Expiry { now_ms, expired }))
+        (!expired.is_empty()).then_some(StoreOp::Expire(Expiry { now_ms: recent.now_ms, expired }))
+    }
+
+    /// Returns whether a key that this query reads has an overdue value, element or addition.
+    pub(super) fn has_overdue(&self, query: &StoreQuery, now_ms: u64) -> bool {
+        let in_page = |page: &Page| {
+            // The keys alone fill a page later than with their values, so these are no fewer.
+            let rows = page.take(self.visible_rows(page.keys()), |(key, _)| key.len());
+            rows.iter().any(|(key, row)| self.is_overdue(key, row, now_ms))
+        };
+        let in_key = |key: &String| {
+            self.visible_row(key).is_some_and(|row| self.is_overdue(key, &row, now_ms))
+        };
+
+        match query {
+            StoreQuery::Get(key)
+            | StoreQuery::Lookup(key)
+            | StoreQuery::Elements(ElementPage { key, .. })
+            | StoreQuery::Element { key, .. } => in_key(key),
+            StoreQuery::Read(keys) => keys.iter().any(in_key),
+            StoreQuery::Keys(page) | StoreQuery::Entries(page) | StoreQuery::Scan(page) => {
+                in_page(page)
+            }
+            StoreQuery::Changes(prefix) => {
+                in_page(&Page { prefix: prefix.clone(), ..Page::default() })
+            }
+        }
+    }
+
+    fn is_overdue(&self, key: &str, row: &KeyRow, now_ms: u64) -> bool {
+        let Collections { counters, sets, maps, lists } = &self.collections;
+        let hidden = |kind| self.tombstones.hiding(key, kind);
+
+        row.text.is_overdue(now_ms)
+            || row.stats.as_ref().is_some_and(|stats| {
+                counters.has_overdue(key, &stats.counter, hidden(ValueKind::Counter), now_ms)
+                    || sets.has_overdue(key, &stats.set, hidden(ValueKind::Set), now_ms)
+                    || maps.has_overdue(key, &stats.map, hidden(ValueKind::Map), now_ms)
+                    || lists.has_overdue(key, &stats.list, hidden(ValueKind::List), now_ms)
+            })
     }
 
     pub(super) fn apply_expiry(&mut self, update: AppliedUpdate<'_, Expiry<Expired>>) {

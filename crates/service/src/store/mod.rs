@@ -53,7 +53,8 @@ use batch::ValueKind;
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
     service::{
-        Admittance, AppliedUpdate, Encoding, Keys, Order, Refresh, Service, StaleCopy, Timeout,
+        Admittance, AppliedUpdate, Encoding, Keys, Order, Recent, Refresh, Service, StaleCopy,
+        Timeout,
     },
     storage::{KEY_BYTES_MAX, Table, Tables},
 };
@@ -633,7 +634,15 @@ impl Service for Store {
     }
 
     fn expiry(&self, now_ms: u64) -> Option<StoreOp> {
-        self.next_expiry(now_ms)
+        self.next_expiry(Recent::all(now_ms))
+    }
+
+    fn recent_expiry(&self, recent: Recent) -> Option<StoreOp> {
+        self.next_expiry(recent)
+    }
+
+    fn reads_overdue(&self, query: &StoreQuery, now_ms: u64) -> bool {
+        self.has_overdue(query, now_ms)
     }
 
     fn may_set_deadline(op: &StoreOp) -> bool {

@@ -59,9 +59,10 @@ impl<C: Checker> Cluster<C> {
         let is_healthy = settings.loss + settings.corrupt + settings.outlier == 0
             && settings.delay_ms <= HEALTHY_DELAY_MS_MAX
             && self.plan.faults.iter().all(|fault| self.now < fault.at_ms * 1_000);
-        // An operator, who may remove all peers, is a part of each end-to-end run.
-        if !is_healthy || settings.batch > 0 || settings.replicas == 1 || self.plan.is_end_to_end()
-        {
+        // The operator of an end-to-end run, and a test without planned operations, cause faults of their
+        // own.
+        let is_planned = !self.plan.is_end_to_end() && !self.plan.operations.is_empty();
+        if !is_healthy || !is_planned || settings.batch > 0 || settings.replicas == 1 {
             return;
         }
 

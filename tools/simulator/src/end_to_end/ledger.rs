@@ -18,7 +18,8 @@ use chinwag_node::protocol::{ErasedOp, ErasedService};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Timestamp},
     service::{
-        Admittance, AppliedUpdate, Encoding, MigrateFrom, Migrations, Order, Service, Timeout,
+        Admittance, AppliedUpdate, Encoding, MigrateFrom, Migrations, Order, Recent, Service,
+        Timeout,
     },
 };
 use chinwag_service::{
@@ -369,6 +370,10 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
 
     fn expiry(&self, now_ms: u64) -> Option<Entry> {
         Some(Entry { op: self.0.value.expiry(now_ms)?, ..Self::fence()? })
+    }
+
+    fn recent_expiry(&self, recent: Recent) -> Option<Entry> {
+        Some(Entry { op: self.0.value.recent_expiry(recent)?, ..Self::fence()? })
     }
 
     fn may_set_deadline(entry: &Entry) -> bool {

@@ -38,8 +38,8 @@ use crate::dynamic::ValueDigest;
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
     service::{
-        Admittance, AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Refresh, Samples,
-        Service, StaleCopy, Timeout,
+        Admittance, AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Recent, Refresh,
+        Samples, Service, StaleCopy, Timeout,
     },
     storage::{
         Tables,
@@ -305,6 +305,14 @@ impl Service for ErasedService {
 
     fn expiry(&self, now_ms: u64) -> Option<ErasedOp> {
         (self.service().expiry)(self, now_ms)
+    }
+
+    fn recent_expiry(&self, recent: Recent) -> Option<ErasedOp> {
+        (self.service().recent_expiry)(self, recent)
+    }
+
+    fn reads_overdue(&self, query: &ErasedQuery, now_ms: u64) -> bool {
+        (self.service().reads_overdue)(self, query, now_ms)
     }
 
     fn tick(&self, due: &[Timeout]) -> Option<ErasedOp> {

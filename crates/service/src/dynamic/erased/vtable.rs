@@ -11,7 +11,7 @@ use crate::{dynamic::ValueDigest, schema, store::Store};
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
     service::{
-        Admittance, AppliedUpdate, Datum, Encoding, Keys, Order, Refresh, Samples, Service,
+        Admittance, AppliedUpdate, Datum, Encoding, Keys, Order, Recent, Refresh, Samples, Service,
         StaleCopy, Timeout,
     },
     storage::{
@@ -82,6 +82,8 @@ pub struct ServiceVTable {
     pub(super) declined: fn(&ErasedOp) -> Option<ErasedOp>,
     pub(super) tick: fn(&ErasedService, &[Timeout]) -> Option<ErasedOp>,
     pub(super) expiry: fn(&ErasedService, u64) -> Option<ErasedOp>,
+    pub(super) recent_expiry: fn(&ErasedService, Recent) -> Option<ErasedOp>,
+    pub(super) reads_overdue: fn(&ErasedService, &ErasedQuery, u64) -> bool,
     pub(super) timeouts: fn(&ErasedService) -> Vec<Timeout>,
     pub(super) answer: fn(&ErasedService, &ErasedQuery) -> ErasedAnswer,
     pub(super) shortened: fn(&ErasedAnswer) -> Option<ErasedAnswer>,
@@ -231,6 +233,12 @@ impl ServiceVTable {
             declined: |op| S::declined(op.get::<S>()).map(ErasedOp::new::<S>),
             tick: |value, due| value.get::<S>().tick(due).map(ErasedOp::new::<S>),
             expiry: |value, now_ms| value.get::<S>().expiry(now_ms).map(ErasedOp::new::<S>),
+            recent_expiry: |value, recent| {
+                value.get::<S>().recent_expiry(recent).map(ErasedOp::new::<S>)
+            },
+            reads_overdue: |value, query, now_ms| {
+                value.get::<S>().reads_overdue(query.get::<S>(), now_ms)
+            },
             timeouts: |value| value.get::<S>().timeouts(),
             answer: |value, query| Erased::new::<S>(value.get::<S>().answer(query.get::<S>())),
             shortened: |answer| S::shortened(answer.get::<S>()).map(ErasedAnswer::new::<S>),

@@ -1,0 +1,165 @@
+//! Tests expiry at replicas whose clocks no peer can confirm. `leases.rs` has the wrong clocks that a peer
+//! finds.
+
+use chinwag_harness::blocking::SharedCluster;
+use chinwag_model_catalogue::store::{texts, write};
+use chinwag_node::client::ClientError;
+use chinwag_proto::{Refusal, causal::ReplicaId};
+use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_simulator::{machine::Node, plan::STORE};
+use std::time::Duration;
+
+const SECOND: Duration = Duration::from_secs(1);
+const HOUR_MS: i64 = 3_600_000;
+
+struct Site(SharedCluster<Store>);
+
+impl Site {
+    /// Starts three members that know the time of day.
+    fn new() -> Self {
+        let cluster = SharedCluster::starting(3);
+        cluster.cluster().plan.service = STORE;
+        cluster.pass(2 * SECOND);
+        Self(cluster)
+    }
+
+    fn update(&self, op: StoreOp) {
+        self.0.client_of(0, 10 * SECOND).update(op).unwrap();
+    }
+
+    fn write(&self, key: &str, ttl_s: u64) {
+        self.update(write(key, "here", Some(ttl_s * 1_000)));
+    }
+
+    /// Restarts rm0 after this downtime, with a clock that is wrong by so much.
+    fn reboot(&self, down_s: u32, error_ms: i64, is_cut_off: bool) {
+        self.0.pass(SECOND);
+        self.0.cluster().switch_off(ReplicaId(0));
+        self.0.pass(down_s * SECOND);
+        self.0.cluster().nodes[0].clock_error_ms = error_ms;
+        if is_cut_off {
+            self.0.isolate(&[0]);
+        }
+        self.0.cluster().switch_on(ReplicaId(0), 0);
+        self.0.pass(5 * SECOND);
+    }
+
+    fn heal(&self) {
+        self.0.isolate(&[]);
+        self.0.pass(10 * SECOND);
+    }
+
+    /// Returns whether the answer of a replica has a value, or `None` if it refuses the query.
+    fn finds(&self, replica: u16, query: StoreQuery) -> Option<bool> {
+        match self.0.client_of(replica, 2 * SECOND).query(query) {
+            Ok(StoreAnswer::Values(values)) => Some(!values.is_empty()),
+            Ok(StoreAnswer::Keys(keys)) => Some(!keys.is_empty()),
+            Err(ClientError::Refused(Refusal::Overloaded)) => None,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    fn reads(&self, replica: u16, key: &str) -> Option<bool> {
+        self.finds(replica, StoreQuery::Lookup(key.into()))
+    }
+
+    fn stored(&self, key: &str) -> [bool; 3] {
+        [0, 1, 2].map(|replica| !texts(&self.0.value(replica), key).is_empty())
+    }
+}
+
+fn count(key: &str, ttl_s: u64) -> StoreOp {
+    StoreOp::Add { key: key.into(), amount: 1, ttl_ms: Some(ttl_s * 1_000) }
+}
+
+#[test]
+fn wrong_clock_at_a_start_costs_no_value() {
+    for error_ms in [-9 * HOUR_MS, 0, 9 * HOUR_MS] {
+        for is_cut_off in [false, true] {
+            let site = Site::new();
+            site.write("old", 1_000);
+            site.reboot(20, error_ms, is_cut_off);
+
+            site.write("new", 300);
+            site.write("short", 5);
+            site.update(count("limit", 5));
+            site.0.pass(3 * SECOND);
+            let before = ["short", "limit"].map(|key| site.reads(0, key));
+            site.0.pass(4 * SECOND);
+            let after = ["short", "limit"].map(|key| site.reads(0, key));
+            site.0.pass(120 * SECOND);
+            site.heal();
+
+            let case = format!("{error_ms} {is_cut_off}");
+            assert_eq!((before, after), ([Some(true); 2], [Some(false); 2]), "{case}");
+            assert_eq!(["old", "new"].map(|key| site.stored(key)), [[true; 3]; 2], "{case}");
+        }
+    }
+}
+
+#[test]
+fn member_refuses_overdue_values_until_they_have_surely_expired() {
+    let site = Site::new();
+    site.write("logins/ann", 30);
+    site.update(count("limit", 30));
+    site.update(write("prices/tea", "3", None));
+    site.reboot(60, 0, true);
+    let page = |prefix: &str| StoreQuery::Keys(Page { prefix: prefix.into(), ..Page::default() });
+    let read_all = || {
+        let keys = ["logins/ann", "limit", "prices/tea"].map(|key| site.reads(0, key));
+        (keys, ["logins/", "prices/"].map(|prefix| site.finds(0, page(prefix))))
+    };
+
+    let before = read_all();
+    site.0.pass(30 * SECOND);
+
+    assert_eq!(before, ([None, None, Some(true)], [None, Some(true)]));
+    assert_eq!(read_all(), ([Some(false), Some(false), Some(true)], [Some(false), Some(true)]));
+}
+
+#[test]
+fn certain_time_advances_across_restarts_without_a_peer() {
+    let site = Site::new();
+    site.write("login", 100);
+
+    for _ in 0..2 {
+        site.reboot(0, 9 * HOUR_MS, true);
+        assert!(site.stored("login")[0]);
+        site.0.pass(65 * SECOND);
+    }
+
+    assert!(!site.stored("login")[0]);
+}
+
+#[test]
+fn clock_that_jumps_ahead_without_a_peer_deletes_nothing() {
+    let site = Site::new();
+    site.reboot(1, 0, true);
+    site.write("login", 100);
+
+    site.0.cluster().nodes[0].clock_error_ms = 9 * HOUR_MS;
+    site.0.pass(10 * SECOND);
+
+    assert!(site.stored("login")[0]);
+}
+
+#[test]
+fn read_replica_heeds_its_own_clock_only_without_contact() {
+    let site = Site::new();
+    let node = Node::new(ReplicaId(3), site.0.cluster().config.service);
+    site.0.cluster().nodes.push(node);
+    site.0.restart_on(3, Default::default());
+    site.write("link", 1_000);
+    site.update(write("price", "3", None));
+    site.0.cluster().nodes[3].clock_error_ms = 9 * HOUR_MS;
+    site.0.pass(5 * SECOND);
+
+    let with_contact = site.reads(3, "link");
+    site.0.isolate(&[3]);
+    site.0.pass(10 * SECOND);
+
+    assert_eq!(
+        [with_contact, site.reads(3, "link"), site.reads(3, "price")],
+        [Some(true), None, Some(true)]
+    );
+}
