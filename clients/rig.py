@@ -653,9 +653,14 @@ class Site:
 
     async def metrics(self):
         """Returns each replica's metrics, or the reason why it gives none."""
-        fetches = [self.fetch(replica, "metrics", port="metrics_port") for replica in range(len(self._replicas))]
+        fetches = [
+            self.fetch(replica, "metrics", port="metrics_port") for replica in range(len(self._replicas))
+        ]
         texts = await asyncio.gather(*(asyncio.wait_for(one, 5) for one in fetches), return_exceptions=True)
-        texts = [re.sub(r"(?m)^(#|\S+_bucket).*\n", "", one) if isinstance(one, str) else repr(one) for one in texts]
+        texts = [
+            re.sub(r"(?m)^(#|\S+_bucket).*\n", "", one) if isinstance(one, str) else repr(one)
+            for one in texts
+        ]
         return "".join(f"The metrics of replica {replica}:\n{text}\n" for replica, text in enumerate(texts))
 
     def logs(self):

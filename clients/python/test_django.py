@@ -524,6 +524,37 @@ class CacheTests(SimpleTestCase):
                 hit(alias, 2)
         self.assertEqual(hits(), [4, 4])
 
+    def test_deletion_spares_a_counter_that_it_has_not_seen(self):
+        with partition():
+            hit("there")
+            hit("default")
+            cache.delete("hits")
+            hit("there", 9)
+
+        self.assertEqual(hits(), [10, 10])
+
+    def test_deleted_values_do_not_return_after_their_successor(self):
+        cache.set_many({"hits": 5, "price": "old"})
+
+        with partition():
+            cache.set("price", "new")
+            cache.delete_many(["hits", "price"])
+            cache.add("hits", 1, 2)
+            self.assertTrue(caches["there"].touch("hits") and caches["there"].touch("price"))
+        cache.set("timer", 0, 2)
+        wait_until(lambda: not cache.client.get("django/cache//value/:1:timer"))
+
+        self.assertEqual(cache.get_many(["hits", "price"]), {})
+
+    def test_many_deletions_do_not_grow_an_entry(self):
+        def size_after(deletions):
+            for _ in range(deletions):
+                self.assertTrue(cache.add("lock", 1) and cache.delete("lock"))
+            return len(cache.client.get("django/cache//value/:1:lock"))
+
+        with mock.patch("chinwag.django._entry._DELETED_MAX", 4):
+            self.assertEqual(size_after(5), size_after(10))
+
     def test_value_is_added_after_a_deletion_by_a_clock_that_is_behind(self):
         with mock.patch("time.time", return_value=time.time() + 60):
             cache.set("hits", 5)

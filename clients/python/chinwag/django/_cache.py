@@ -250,7 +250,7 @@ class Cache(BaseCache):
             self._rewrite(name, entry, entry.record.deadline)
 
         run_id, progress, obsolete = entry.next_increment(writer.name, checked("delta", delta, int))
-        runs, expiry = self._runs + name, _expiry(entry.record)
+        runs, expiry = self._runs + name, _expiry(entry.record.deadline)
         changes: list[Any] = [
             {"add": {"key": self._increments + name, "amount": delta, **expiry}},
             {"set_field": {"key": runs, "field": run_id.encode(), "value": progress.encode(), **expiry}},
@@ -450,12 +450,11 @@ def _of_type(kind: type[T], values: list[Any]) -> list[T]:
 def _change(key: str, record: Record | None) -> Change:
     if record is None:
         return {"delete": key}
-    return {
-        "write": {"key": key, "value": {"bytes": record.encode()}, "ttl_ms": _expiry(record).get("ttl_ms")}
-    }
+    expiry = _expiry(max(record.deadline, record.deleted.kept_until))
+    return {"write": {"key": key, "value": {"bytes": record.encode()}, "ttl_ms": expiry.get("ttl_ms")}}
 
 
-def _expiry(record: Record) -> dict[str, int]:
-    """Returns the field that lets a change expire with this record."""
-    left = record.deadline - time.time()
+def _expiry(deadline: float) -> dict[str, int]:
+    """Returns the field that lets a change expire at this time."""
+    left = deadline - time.time()
     return {} if left > _TTL_MAX else {"ttl_ms": ttl_ms(max(left, 0.001))}

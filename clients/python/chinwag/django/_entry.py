@@ -5,9 +5,10 @@ the counter's sum into the value's record. Concurrent calls of `touch` move over
 overlap once, `incr` also stores its writer's running total, a *run*, and a record lists the runs in its sum.
 
 A `touch` writes the value and the sum again, which would undo a concurrent `delete`. So `delete` leaves a
-*tombstone*: a record without a value, which says what it has removed. A later `add` takes that over.
+*tombstone*: an expired record that says what it has removed. A later `add` takes that over.
 """
 
+import functools
 import io
 import math
 import pickle
@@ -18,6 +19,9 @@ from typing import Any, NamedTuple, Self
 #: The most runs of an entry. The increments of older ones still count, but cannot be merged any more. A
 #: writer continues only a run in the newer half, so that another site does not drop that run meanwhile.
 RUNS_MAX = 500
+
+#: The most deleted values that a record names. Earlier ones are deleted by their age.
+_DELETED_MAX = 64
 
 
 class RunId(NamedTuple):
@@ -37,6 +41,24 @@ class Run(NamedTuple):
     total: int = 0
 
 
+class Deleted(NamedTuple):
+    """The values that a tombstone deletes, by their times `written`."""
+
+    #: A deleted `set` had beaten all earlier values.
+    until: float = 0
+    values: frozenset[float] = frozenset()
+    #: When a concurrent `touch` of these values will have expired.
+    kept_until: float = 0
+
+    def covers(self, written: float) -> bool:
+        return written <= self.until or written in self.values
+
+    def union(self, other: "Deleted") -> "Deleted":
+        values = sorted(self.values | other.values)
+        until = max(self.until, other.until, *values[:-_DELETED_MAX])
+        return Deleted(until, frozenset(values[-_DELETED_MAX:]), max(self.kept_until, other.kept_until))
+
+
 @dataclass(frozen=True)
 class Record:
     """A stored value, or a tombstone."""
@@ -48,7 +70,6 @@ class Record:
     increments: int
     #: When the value expires. Reads check this themselves, because the store deletes a little later.
     deadline: float
-    #: Empty in a tombstone.
     pickled: bytes
     #: Only runs that start after this time are merged. A `set` may have replaced a part of an earlier one.
     since: float
@@ -56,9 +77,8 @@ class Record:
     origins: frozenset[float]
     #: The runs after `since` that `increments` includes.
     runs: dict[RunId, Run] = field(default_factory=dict)
-    #: The values that were written until this time are deleted.
-    deleted: float = 0
-    #: The parts of `runs` that were deleted with them, and so are subtracted from `increments` again.
+    deleted: Deleted = field(default_factory=Deleted)
+    #: The parts of `runs` that were deleted, and so are subtracted from `increments` again.
     cleared: dict[RunId, Run] = field(default_factory=dict)
 
     @classmethod
@@ -77,15 +97,19 @@ class Record:
             return cls(written, increments, deadline, pickled, since, frozenset([written]))
 
         since, origins, runs, deleted, cleared = pickle.load(stream)
+        deleted = Deleted(*deleted)
         runs, cleared = _decode_runs(runs), _decode_runs(cleared)
         return cls(written, increments, deadline, pickled, since, frozenset(origins), runs, deleted, cleared)
 
     def encode(self) -> bytes:
-        # To a reader of only the first part, a tombstone is a value that has expired.
-        value = (self.written, self.increments, self.deadline if self.pickled else 0, self.pickled)
+        value = (self.written, self.increments, self.deadline, self.pickled)
         runs, cleared = _encode_runs(self.runs), _encode_runs(self.cleared)
-        history = (self.since, list(self.origins), runs, self.deleted, cleared)
+        history = (self.since, list(self.origins), runs, tuple(self.deleted), cleared)
         return pickle.dumps(value) + pickle.dumps(history)
+
+    def without_value(self) -> Self:
+        """Returns the tombstone that this record has taken over."""
+        return replace(self, increments=0, deadline=0, pickled=b"", runs=self.cleared)
 
 
 class Progress(NamedTuple):
@@ -119,8 +143,13 @@ class Entry:
         context: str,
     ) -> None:
         self.claims, self.has_events, self.context = claims, has_events, context
-        records = map(Record.decode, values)
-        self._records = [record for record in records if record.deadline > time.time() or not record.pickled]
+        self._records = []
+        for record in map(Record.decode, values):
+            if record.deadline > time.time():
+                self._records.append(record)
+            elif record.deleted.kept_until > time.time():
+                self._records.append(record.without_value())
+
         self._progress = {}
         for name, text in fields.items():
             start, writer = name.split()
@@ -128,7 +157,7 @@ class Entry:
 
         merged = self._merged = self._merge(increments) if self._records else None
         #: A record that can replace all that was read, or `None` if the entry has no value.
-        self.record = merged if merged and merged.written > merged.deleted else None
+        self.record = merged if merged and merged.deadline else None
 
     def value(self, default: Any = None) -> Any:
         if self.record is None:
@@ -136,24 +165,29 @@ class Entry:
         value, increments = pickle.loads(self.record.pickled), self.record.increments
         return value + increments if increments and isinstance(value, int | float) else value
 
-    def tombstone(self, deadline: float) -> Record | None:
+    def tombstone(self, kept_until: float) -> Record | None:
         """Returns the record that deletes all that was read, or `None` if there was no record."""
-        merged = self._merged
-        if merged is None:
+        if self._merged is None:
             return None
-        return replace(
-            merged, increments=0, deadline=deadline, pickled=b"", deleted=merged.written, cleared=merged.runs
-        )
+
+        deleted = self._merged.deleted
+        if record := self.record:
+            is_set = record.since >= record.written
+            deleted = deleted.union(Deleted(record.written if is_set else 0, record.origins, kept_until))
+        return replace(self._merged, deleted=deleted, cleared=self._merged.runs).without_value()
 
     def first_record(self, new: Record) -> Record:
         """Returns the record for `add`, which has found no value, and merges with concurrent ones."""
-        tombstone = self.tombstone(new.deadline)
+        tombstone = self.tombstone(0)
         if tombstone is None:
             return replace(new, since=0)
 
-        # The value must follow the deleted one, even if this clock is behind.
-        written = max(new.written, math.nextafter(tombstone.deleted, math.inf))
-        return replace(tombstone, written=written, pickled=new.pickled, origins=frozenset([written]))
+        # The value must follow the deleted ones, even if this clock is behind.
+        written = max(new.written, math.nextafter(tombstone.deleted.until, math.inf))
+        origins = frozenset([written])
+        return replace(
+            tombstone, written=written, deadline=new.deadline, pickled=new.pickled, origins=origins
+        )
 
     def has_increments_before(self, deadline: float) -> bool:
         """Tells whether some increments expire before this time, because they overlapped with a `touch`."""
@@ -178,18 +212,24 @@ class Entry:
         return run_id, Progress(Run(1, delta), record.written, record.deadline), obsolete
 
     def _merge(self, increments: int) -> Record:
-        """Merges the concurrent records, and moves `increments`, the sum of the counter, into the result."""
-        latest = max(self._records, key=lambda one: (one.written, one.increments, one.pickled, one.encode()))
+        """Merges the concurrent records, and moves `increments`, the sum of the counter, into the result.
+
+        Its deadline is 0 if no value is left.
+        """
+        deleted = functools.reduce(Deleted.union, (record.deleted for record in self._records))
+        values = [
+            record for record in self._records if record.deadline and not deleted.covers(record.written)
+        ]
+        candidates = values or self._records
+        latest = max(candidates, key=lambda one: (one.written, one.increments, one.pickled, one.encode()))
         since = max(record.since for record in self._records)
-        deleted = max(record.deleted for record in self._records)
-        deadline, origins = latest.deadline, latest.origins
 
         runs, cleared = dict(latest.runs), dict(latest.cleared)
         for record in self._records:
             increments += _advance(runs, record.runs, since) - _advance(cleared, record.cleared, since)
-            if record.written <= deleted:
-                continue
 
+        deadline, origins = 0.0, latest.origins
+        for record in values:
             origins |= record.origins
             is_counted = any(run_id.start > since for run_id in record.runs)
             if record.written == latest.written or is_counted:
@@ -198,7 +238,7 @@ class Entry:
         # The counter has these increments already. If their value has gone without a tombstone, nobody knows
         # how much of the run went with it.
         for run_id, progress in self._progress.items():
-            if progress.origin in origins or progress.origin <= deleted or run_id.start > latest.written:
+            if progress.origin in origins or deleted.covers(progress.origin) or run_id.start > latest.written:
                 runs[run_id] = max(progress.run, runs.get(run_id, Run()))
 
         if len(runs) >= RUNS_MAX:
