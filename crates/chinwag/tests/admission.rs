@@ -98,10 +98,7 @@ fn refused_batch_names_its_first_keys() {
 
     let result = client.update(batch([add(1)].into_iter().chain(others).collect::<Vec<_>>()));
 
-    assert_invalid(
-        result,
-        r#"one of key "k", key "1", key "2", key "3", key "4" and 2 more has another kind"#,
-    );
+    assert_invalid(result, r#"one of "k", "1", "2", "3", "4" and 2 more has another kind"#);
 }
 
 #[test]
@@ -117,6 +114,32 @@ fn batch_changes_a_kind_only_after_a_deletion() {
 
         assert_eq!(read(&client).0, [StoreValue::Counter(4)]);
     }
+}
+
+#[test]
+fn deletion_of_another_prefix_excuses_no_kind() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    let other = || StoreOp::DeletePrefix("other".into());
+    client.update(put("100")).unwrap();
+
+    assert_invalid(client.update(batch([other(), add(1)])), "another kind");
+    assert_invalid(client.update(batch([put("5"), other(), add(1)])), "change 3 of the batch");
+    assert_eq!(read(&client).0, ["100".into()]);
+}
+
+#[test]
+fn declined_batch_names_only_possible_causes() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    client.update(put("100")).unwrap();
+
+    let conditions = [Condition::Present("other".into()), Condition::Absent("other".into())];
+    let reasons = conditions
+        .map(|condition| client.update(add(1).only_if(condition)).unwrap_err().to_string());
+
+    let causes = reasons.map(|reason| (reason.contains("condition"), reason.contains("kind")));
+    assert_eq!(causes, [(true, false), (false, true)]);
 }
 
 #[test]
@@ -238,6 +261,9 @@ fn late_deletion_of_a_counter_is_refused() {
     for op in [delete(), put("0"), StoreOp::DeleteAll] {
         assert_invalid(client.update(op.with_context(context.clone())), "add the negative amount");
     }
+    client
+        .update(batch([add(1), StoreOp::Delete("other".into())]).with_context(context.clone()))
+        .unwrap();
     cluster.isolate(1);
     cluster.restart(1);
     cluster.advance(10 * SECOND);

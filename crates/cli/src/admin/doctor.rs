@@ -148,8 +148,10 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
         problems.extend(found.into_iter().map(|problem| ("all".into(), problem)));
     }
     if config.service == Store::NAME {
-        let lost: Vec<_> =
-            statuses.iter().map(|(replica, status)| (*replica, &status.lost[..])).collect();
+        let is_member =
+            |id| known.iter().any(|known| known.name.id == id && !known.is_read_replica);
+        let members = statuses.iter().filter(|(replica, _)| is_member(*replica));
+        let lost: Vec<_> = members.map(|(replica, status)| (*replica, &status.lost[..])).collect();
         let absent = held_back_folds(&lost);
         problems.extend(
             absent
@@ -503,16 +505,26 @@ fn missed_revocations(config: &Config, view: &ClusterView) -> Vec<String> {
 }
 
 /// Finds the members whose absence delays the folds of the store's counters, among the lost peers of each
-/// member. One link to such a member would be enough, because the others relay what it has.
+/// member that has answered. They are outside the largest group that links connect, because gossip is
+/// relayed.
 fn held_back_folds(lost: &[(ReplicaId, &[LostPeer])]) -> BTreeSet<ReplicaId> {
     let is_long = |lost: &LostPeer| u64::from(lost.seconds) * 1_000 >= FOLD_AFTER_MS;
-    let is_lost_everywhere = |peer: &ReplicaId| {
-        let mut others = lost.iter().filter(|(member, _)| member != peer);
-        others.all(|(_, lost)| lost.iter().any(|lost| lost.peer == *peer && is_long(lost)))
-    };
+    let named = lost.iter().flat_map(|(_, lost)| *lost).map(|lost| lost.peer);
+    let all: BTreeSet<_> = lost.iter().map(|(member, _)| *member).chain(named).collect();
 
-    let peers = lost.iter().flat_map(|(_, lost)| *lost).map(|lost| lost.peer);
-    peers.filter(is_lost_everywhere).collect()
+    let absent_for = |first: ReplicaId| {
+        let mut absent = &all - &[first].into();
+        for _ in 0..lost.len() {
+            for (member, lost) in lost {
+                if !absent.contains(member) {
+                    absent
+                        .retain(|peer| lost.iter().any(|lost| lost.peer == *peer && is_long(lost)));
+                }
+            }
+        }
+        absent
+    };
+    lost.iter().map(|(member, _)| absent_for(*member)).min_by_key(BTreeSet::len).unwrap_or_default()
 }
 
 /// Finds replicas that were not upgraded.
@@ -534,7 +546,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_member_that_all_others_have_long_lost_holds_back_the_folds() {
+    fn only_members_that_all_others_have_long_lost_hold_back_the_folds() {
         let lost = |peer, seconds| LostPeer {
             peer: ReplicaId(peer),
             generation: 0,
@@ -552,5 +564,11 @@ mod tests {
 
         assert_eq!(found(&[lost(2, 70)]), [ReplicaId(2)].into());
         assert_eq!((found(&[lost(2, 69)]), found(&[])), ([].into(), [].into()));
+
+        let (at_large_site, at_small_site) =
+            ([3, 4].map(|id| lost(id, 70)), [0, 1, 2].map(|id| lost(id, 70)));
+        let of_five = [4, 3, 2, 1, 0]
+            .map(|id| (ReplicaId(id), if id < 3 { &at_large_site[..] } else { &at_small_site }));
+        assert_eq!(held_back_folds(&of_five), [3, 4].map(ReplicaId).into());
     }
 }

@@ -102,8 +102,8 @@ pub const CONTEXT_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Returns the error for an idempotency key with a session token that does not cover the update's context.
 pub fn context_required() -> Problem {
-    let reason = "the session token lacks updates that the context has, so this attempt has no effect. \
-                  Unless an earlier one may have, get a new token for a new update, or read the key again";
+    let reason = "the context has seen updates that have not reached this server or this session, so this \
+                  attempt has no effect. Try again later, or read the key again";
     Problem::new(StatusCode::SERVICE_UNAVAILABLE, "dependency_unavailable", reason)
 }
 

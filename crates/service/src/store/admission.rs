@@ -141,7 +141,8 @@ pub(super) fn possible_causes(op: &StoreOp) -> Option<String> {
     for (keys, cause) in [(written, OTHER_KIND), (removed, TOO_LATE)] {
         match keys[..] {
             [] => {}
-            [_] => causes.push(format!("{} {cause}", first_names(&keys))),
+            [Keys::One(key)] => causes.push(format!("key {key:?} {cause}")),
+            [Keys::Prefix(prefix)] => causes.push(format!("the prefix {prefix:?} {cause}")),
             [_, _, ..] => causes.push(format!("one of {} {cause}", first_names(&keys))),
         }
     }
@@ -150,10 +151,7 @@ pub(super) fn possible_causes(op: &StoreOp) -> Option<String> {
 
 /// Returns the names of the first of these keys and prefixes, for a message.
 fn first_names(all: &[Keys<'_>]) -> String {
-    let names = all.iter().take(NAMES_MAX).map(|keys| match keys {
-        Keys::One(key) => format!("key {key:?}"),
-        Keys::Prefix(prefix) => format!("the prefix {prefix:?}"),
-    });
+    let names = all.iter().take(NAMES_MAX).map(|keys| format!("{:?}", keys.prefix()));
     let names = names.collect::<Vec<_>>().join(", ");
 
     match all.len().saturating_sub(NAMES_MAX) {
