@@ -268,7 +268,10 @@ fn sent_messages_and_bytes_are_counted() {
     let bytes: usize = bench.sent.iter().map(|(_, bytes)| bytes.len()).sum();
     assert_eq!(sum("chinwag_messages_sent_total"), bench.sent.len() as f64);
     assert_eq!(sum("chinwag_bytes_sent_total"), bytes as f64);
-    assert_eq!(figures["chinwag_messages_sent_total{kind=\"gossip\"}"], 2.0, "one for each peer");
+    assert_eq!(
+        figures["chinwag_messages_sent_total{kind=\"gossip\"}"], 102.0,
+        "one for each commit and peer"
+    );
 }
 
 #[test]

@@ -3,8 +3,15 @@
 
 use chinwag_harness::blocking::SharedCluster;
 use chinwag_model_catalogue::store::{texts, write};
-use chinwag_node::client::ClientError;
-use chinwag_proto::{Refusal, causal::ReplicaId};
+use chinwag_node::{
+    client::ClientError,
+    protocol::{ErasedQuery, Message},
+    wire::Packet,
+};
+use chinwag_proto::{
+    Refusal, Sender,
+    causal::{ReplicaId, RequestId, Timestamp},
+};
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use chinwag_simulator::{machine::Node, plan::STORE};
 use std::time::Duration;
@@ -153,13 +160,20 @@ fn read_replica_heeds_its_own_clock_only_without_contact() {
     site.update(write("price", "3", None));
     site.0.cluster().nodes[3].clock_error_ms = 9 * HOUR_MS;
     site.0.pass(5 * SECOND);
+    let is_refused = |key: &str| {
+        let id = RequestId::in_model(9, 0);
+        let query = ErasedQuery::new::<Store>(StoreQuery::Lookup(key.into()));
+        let message = Message::Query { id, prev: Timestamp::zero(3), query };
+        site.0.send(Sender::FrontEnd(id.client), 3, &Packet::Message(message));
+        site.0.pass(SECOND);
+        let replies = site.0.take_replies();
+        assert_eq!(replies.len(), 1);
+        replies[0] == Packet::Message(Message::Refused { id, reason: Refusal::Overloaded })
+    };
 
-    let with_contact = site.reads(3, "link");
+    let with_contact = is_refused("link");
     site.0.isolate(&[3]);
     site.0.pass(10 * SECOND);
 
-    assert_eq!(
-        [with_contact, site.reads(3, "link"), site.reads(3, "price")],
-        [Some(true), None, Some(true)]
-    );
+    assert_eq!([with_contact, is_refused("link"), is_refused("price")], [false, true, false]);
 }

@@ -132,7 +132,8 @@ pub struct ReplicaConfig {
     /// [`INTERVAL_MS_MAX`].
     #[serde(default = "gossip_interval_ms")]
     pub gossip_interval_ms: u64,
-    /// Also send gossip after this number of updates. 0 turns this off.
+    /// Also send gossip after this number of updates. With 0, each update goes to one peer before its reply
+    /// instead, so that it survives the death of its member.
     #[serde(default)]
     pub gossip_batch: u32,
     /// The time between two comparisons of the members' values, in seconds. With 0, this member begins none.

@@ -1,7 +1,7 @@
 //! The file `time` of a data directory: a time of day that has surely passed. `replica/expiry.rs` says why.
 //!
-//! The file is never synced, because an earlier time or none is safe too. It has the milliseconds since 1970
-//! and then their complement, so that a torn or damaged one counts as absent.
+//! The file is overwritten in place, because an earlier time or none is safe too. It has the milliseconds
+//! since 1970 and then their complement, so that a torn or damaged one counts as absent.
 
 use crate::storage::{Disk, StorageError, disk::io_error};
 
@@ -19,13 +19,16 @@ pub fn load(disk: &mut dyn Disk) -> Option<u64> {
 /// Replaces the stored time, unless the disk is full.
 pub fn store(disk: &mut dyn Disk, time_ms: u64) -> Result<(), StorageError> {
     let bytes = [time_ms.to_le_bytes(), (!time_ms).to_le_bytes()].concat();
-    // Truncating the file each time would leave it empty after many crashes.
-    let written = disk.write_at(NAME, 0, &bytes).or_else(|_| {
-        disk.create(NAME)?;
-        disk.write_at(NAME, 0, &bytes)
-    });
+    let mut write = || {
+        if disk.read(NAME)?.is_none_or(|old| old.len() > bytes.len()) {
+            disk.create(NAME)?;
+            disk.sync_directory()?;
+        }
+        disk.write_at(NAME, 0, &bytes)?;
+        disk.sync(NAME)
+    };
 
-    match written.map_err(io_error("write it", &disk.path(NAME))) {
+    match write().map_err(io_error("write it", &disk.path(NAME))) {
         Err(StorageError::NoSpace { .. }) => Ok(()),
         result => result,
     }
