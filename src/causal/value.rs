@@ -86,6 +86,15 @@ impl<S: Service> Value<S> {
         matches!(catch_unwind(AssertUnwindSafe(check)), Ok(Ok(true)))
     }
 
+    /// Calls [`Service::reads_overdue`]. A panic or a failed read counts as `true`, which only sends the
+    /// client to another replica.
+    pub(crate) fn reads_overdue(&self, query: &S::Query, now_ms: u64) -> bool {
+        let check = || {
+            ServicePanic::catch("reads_overdue", query, || self.data.reads_overdue(query, now_ms))
+        };
+        !matches!(catch_unwind(AssertUnwindSafe(check)), Ok(Ok(false)))
+    }
+
     /// Calls [`Service::admits`].
     pub(crate) fn admits(
         &self,

@@ -78,6 +78,15 @@ impl ReplicaNode {
         Self::checked_expiry::<S>(recent.now_ms, || replica.value().recent_expiry(recent))
     }
 
+    /// Returns whether a query may read a value that has expired at this time.
+    pub fn reads_overdue<S: Service>(
+        replica: &DurableState<S>,
+        query: &S::Query,
+        now_ms: u64,
+    ) -> bool {
+        replica.causal.value.reads_overdue(query, now_ms)
+    }
+
     fn checked_expiry<S: Service>(
         now_ms: u64,
         find: impl FnOnce() -> Option<S::Op>,

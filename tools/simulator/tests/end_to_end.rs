@@ -154,8 +154,9 @@ fn write_catches_up_with_the_context_of_another_session() {
         format!("do {ms} {user} query\ndo {} {user} update\n", ms + 6)
     });
     let steps: String = turns.collect();
-    let settings =
-        "service store\nlease_ms 300\ncounters 1\nclients 6\ngateways 3\nmember_apis 3\ndelay_ms 3";
+    // With a batch, the records wait for the gossip timer.
+    let settings = "service store\nlease_ms 300\ncounters 1\nclients 6\ngateways 3\nmember_apis 3\n\
+                    delay_ms 3\nbatch 64";
     let plans = [0, 1, 2, 3].map(|seed| plan(&format!("seed {seed}\n{settings}\n{steps}")));
 
     plans.iter().for_each(|plan| assert_passes_with(plan, &[]));
@@ -298,8 +299,9 @@ fn subscriber_resumes_from_its_cursor_after_an_upgrade() {
 #[test]
 fn only_digests_reveal_an_old_copy_with_equal_counts() {
     let plan = plan(
-        "seed 0\nfault 1000 copy-disk 0 0 0\ndo 1500 0 update\nfault 3000 isolate 0 0 3000\n\
-         fault 3000 old-copy 0 0 0\nfault 3500 pause 1 0 2000\nfault 3500 pause 2 0 2000\ndo 4000 1 update",
+        "seed 0\nfaults_end_ms 12000\nfault 1000 copy-disk 0 0 0\ndo 1500 0 update\n\
+         fault 3000 isolate 0 0 7000\nfault 3000 old-copy 0 0 0\nfault 7500 pause 1 0 2000\n\
+         fault 7500 pause 2 0 2000\ndo 8000 1 update",
     );
 
     assert_passes_with(&plan, &[Feature::RefusedOldCopy]);

@@ -16,7 +16,7 @@ use crate::{
 use chinwag_proto::{
     Destination, Refusal, Sender, Timer,
     causal::{ReplicaId, RequestId},
-    service::{Service, ServicePanic},
+    node::ReplicaNode,
 };
 use tracing::debug;
 
@@ -217,10 +217,7 @@ impl Host {
         else {
             return false;
         };
-        let value = self.cx.machine.durable().value();
-        // After a panic, the handler finds out whether the query has an answer.
-        ServicePanic::catch("reads_overdue", query, || value.reads_overdue(query, now_ms))
-            .unwrap_or(false)
+        ReplicaNode::reads_overdue(self.cx.machine.durable(), query, now_ms)
     }
 
     /// Returns whether a message is an update with dependencies that this replica lacks and cannot get.
