@@ -560,7 +560,10 @@ class CacheTests(SimpleTestCase):
             cache.set("hits", 5)
             cache.delete("hits")
 
-        self.assertEqual((cache.add("hits", 1), cache.incr("hits")), (True, 2))
+        for _ in range(2):
+            self.assertEqual(
+                (cache.add("hits", 1), cache.incr("hits"), cache.delete("hits")), (True, 2, True)
+            )
 
     def test_reads_write_nothing(self):
         hit("default")

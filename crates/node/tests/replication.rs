@@ -180,6 +180,21 @@ fn prompt_fragments_stay_unopened_for_a_gossip_interval() {
 }
 
 #[test]
+fn all_records_of_a_large_commit_leave_before_its_replies() {
+    let mut rm0 = host(0, PROMPT);
+    let count = 3 * STEP_RECORDS_MAX;
+    for number in 1..=count as u64 {
+        let bytes = hosts::update(MEMBERSHIP, request(number), MEMBERSHIP.zero(), 1);
+        rm0.handle_input(LATER, Input::Message { from: address(9).into(), bytes: &bytes }).unwrap();
+    }
+
+    let mut messages = rm0.commit(LATER).unwrap().messages;
+
+    messages.truncate(messages.iter().position(|(to, _)| *to == address(9).into()).unwrap());
+    assert_eq!(count_records(&messages), count);
+}
+
+#[test]
 fn prompt_fragments_are_opened_when_they_are_needed() {
     let needs: [fn(&mut Host); _] = [
         |host| assert_eq!(count_pulls(&query(host, LATER, 1, 1)), 0),

@@ -151,14 +151,26 @@ fn clock_that_jumps_ahead_without_a_peer_deletes_nothing() {
 }
 
 #[test]
-fn read_replica_heeds_its_own_clock_only_without_contact() {
+fn member_goes_by_its_own_clock_if_its_only_peer_is_behind() {
+    let site = Site::new();
+    site.write("login", 20);
+    site.0.isolate(&[2]);
+    site.0.cluster().nodes[1].clock_error_ms = -9 * HOUR_MS;
+    site.reboot(1, 0, false);
+
+    site.0.pass(20 * SECOND);
+
+    assert_eq!((site.reads(0, "login"), site.stored("login")[0]), (None, true));
+}
+
+#[test]
+fn read_replica_refuses_only_overdue_values() {
     let site = Site::new();
     let node = Node::new(ReplicaId(3), site.0.cluster().config.service);
     site.0.cluster().nodes.push(node);
     site.0.restart_on(3, Default::default());
-    site.write("link", 1_000);
+    site.write("link", 15);
     site.update(write("price", "3", None));
-    site.0.cluster().nodes[3].clock_error_ms = 9 * HOUR_MS;
     site.0.pass(5 * SECOND);
     let is_refused = |key: &str| {
         let id = RequestId::in_model(9, 0);
@@ -173,7 +185,7 @@ fn read_replica_heeds_its_own_clock_only_without_contact() {
 
     let with_contact = is_refused("link");
     site.0.isolate(&[3]);
-    site.0.pass(10 * SECOND);
+    site.0.pass(12 * SECOND);
 
     assert_eq!([with_contact, is_refused("link"), is_refused("price")], [false, true, false]);
 }

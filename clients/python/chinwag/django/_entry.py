@@ -183,7 +183,8 @@ class Entry:
             return replace(new, since=0)
 
         # The value must follow the deleted ones, even if this clock is behind.
-        written = max(new.written, math.nextafter(tombstone.deleted.until, math.inf))
+        last_deleted = max([tombstone.deleted.until, *tombstone.deleted.values])
+        written = max(new.written, math.nextafter(last_deleted, math.inf))
         origins = frozenset([written])
         return replace(
             tombstone, written=written, deadline=new.deadline, pickled=new.pickled, origins=origins

@@ -32,11 +32,14 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(10);
 /// that usually only one member removes a value.
 const STAGGER: Duration = Duration::from_millis(400);
 
-/// How long a value may be overdue before its reads are refused, on top of the delay of the removals.
-const USUAL_DELAY_MS: u64 = 1_000;
+/// How long a value may be overdue before its reads are refused. A member adds the delay of its removals.
+const USUAL_DELAY_MS: u64 = 2_000;
 
 /// Each sweep of recent values searches this far back again, because a write can arrive after its deadline.
 const RECENT_OVERLAP_MS: u64 = 2_000;
+
+/// How often a sweep searches all recent values while some are overdue, for writes that came even later.
+const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How often a member stores its time. After a crash, its certain time is late by at most this much more than
 /// its downtime.
@@ -59,6 +62,7 @@ pub(super) struct Expiry {
     store_at: Duration,
     /// The time up to which the recent values are removed.
     recent_swept_ms: u64,
+    rescan_at: Duration,
     /// A time at which the replica has overdue values that it should have removed, as of the last sweep.
     overdue_ms: Option<u64>,
     has_backlog: bool,
@@ -162,8 +166,7 @@ impl Expiry {
         };
 
         self.store_at = cx.now + STORE_INTERVAL;
-        let Some(disk) = cx.journal.storage_mut().scratch() else { return Ok(()) };
-        Ok(stored_time::store(disk, time_ms)?)
+        Ok(cx.journal.storage_mut().store_time(time_ms)?)
     }
 
     /// Logs once if the only member removes values, because no peer can check its clock.
@@ -205,8 +208,9 @@ impl Expiry {
             Recent { written_from_ms, deadlines_from_ms: swept_ms.max(written_from_ms), now_ms }
         });
 
-        let overdue_ms =
-            recent.map_or(cutoff_ms, |recent| recent.now_ms).saturating_sub(USUAL_DELAY_MS);
+        // The own clock counts, unless a majority says that it is wrong.
+        let believed_ms = own_ms.clamp(time.earliest_ms, time.latest_ms);
+        let overdue_ms = delayed(believed_ms).saturating_sub(USUAL_DELAY_MS);
         Some(Sweep { cutoff_ms: Some(cutoff_ms), recent, overdue_ms })
     }
 
@@ -222,9 +226,14 @@ impl Expiry {
     }
 
     /// Notes whether this sweep has left values that should be gone.
-    pub fn end_sweep(&mut self, sweep: Sweep, has_overdue: bool) {
+    pub fn end_sweep(&mut self, now: Duration, sweep: Sweep, has_overdue: bool) {
         self.overdue_ms = has_overdue.then_some(sweep.overdue_ms);
         self.has_swept |= !has_overdue && !self.has_backlog;
+
+        if has_overdue && now >= self.rescan_at {
+            self.rescan_at = now + RESCAN_INTERVAL;
+            self.recent_swept_ms = 0;
+        }
     }
 
     /// Returns the time by which a query must not read overdue values, if the replica has any.

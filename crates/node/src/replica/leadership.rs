@@ -36,8 +36,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of consensus rounds of which the fastest shows how far the leader is from a quorum.
 const ROUNDS_MEASURED: usize = 4;
 
-/// A move must save more than this fraction of a round trip, which can be mere jitter.
-const JITTER_DIVISOR: u32 = 8;
+/// A move must save more than this fraction of the round trip to the new quorum. Less can be due to jitter,
+/// or to the load at the leader.
+const GAIN_DIVISOR: u32 = 3;
 
 /// Decides when a member should take the lead from a working leader.
 #[derive(Debug)]
@@ -125,7 +126,7 @@ impl Leadership {
         let own_round = local_round + situation.quorum_round_trip;
         round > local_round
             && situation.leader_round_trip + round
-                > own_round + situation.quorum_round_trip / JITTER_DIVISOR
+                > own_round + situation.quorum_round_trip / GAIN_DIVISOR
     }
 
     /// Returns what a follower should do while an ordered update of its clients waits for the leader.

@@ -86,8 +86,7 @@ pub trait Observer: Any + Send {
         let _ = (peers, divergence);
     }
 
-    /// This member tries to take the lead from a distant leader, because most ordered updates come from its
-    /// own clients.
+    /// This member tries to take the lead from a distant leader, because its site is a better place.
     fn claimed_lead(&mut self) {}
 
     /// A query is blocked on missing dependencies.

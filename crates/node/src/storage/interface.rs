@@ -57,6 +57,11 @@ pub trait Storage {
         Ok(())
     }
 
+    /// Stores a time of day that has surely passed, in milliseconds since 1970, unless the disk is full.
+    fn store_time(&mut self, time_ms: u64) -> Result<(), StorageError> {
+        self.scratch().map_or(Ok(()), |disk| super::stored_time::store(disk, time_ms))
+    }
+
     /// Reserves space for a batch of up to `bytes` bytes, so that appending it cannot find the disk full.
     /// After [`StorageError::NoSpace`], nothing has changed, and the call can be retried.
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError>;

@@ -20,7 +20,7 @@ pub fn load(disk: &mut dyn Disk) -> Option<u64> {
 pub fn store(disk: &mut dyn Disk, time_ms: u64) -> Result<(), StorageError> {
     let bytes = [time_ms.to_le_bytes(), (!time_ms).to_le_bytes()].concat();
     let mut write = || {
-        if disk.read(NAME)?.is_none_or(|old| old.len() > bytes.len()) {
+        if load(disk).is_none() {
             disk.create(NAME)?;
             disk.sync_directory()?;
         }

@@ -65,6 +65,10 @@ impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
         self.watched(|storage| storage.close(summary))
     }
 
+    fn store_time(&mut self, time_ms: u64) -> Result<(), StorageError> {
+        self.watched(|storage| storage.store_time(time_ms))
+    }
+
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {
         self.watched(|storage| storage.reserve(bytes))
     }
