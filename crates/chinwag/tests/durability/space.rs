@@ -64,7 +64,7 @@ fn full_disk_refuses_updates_until_there_is_space() {
     assert_eq!(answer.into_typed::<Counter>(), i128::from(refused) - 1);
     assert!(told.iter().any(|(_, packet)| claimed(packet).is_some()), "no gossip was sent");
     assert!(!host.status().full, "it recovers without a further update");
-    assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));
+    assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap().pop().unwrap().1));
     assert_eq!(durable(&mut host).get(ReplicaId(0)), refused);
 }
 
@@ -99,7 +99,7 @@ fn full_disk_drains_when_absent_replicas_return() {
     tick(&mut host, later + SPACE_RETRY_INTERVAL);
 
     assert_eq!((host.status().log, host.status().full), (0, false));
-    assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap()[0].1));
+    assert!(is_reply(&send(&mut host, MS, &update(refused)).unwrap().pop().unwrap().1));
     assert_eq!(durable(&mut host).get(ReplicaId(0)), refused);
 }
 

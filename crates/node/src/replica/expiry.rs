@@ -13,7 +13,7 @@
 //! See `src/node/expiry.rs` for these decisions, and `maintenance.rs` for the code that runs a sweep.
 
 use super::{HostError, parts::HostParts, peers::Peers};
-use crate::{storage::stored_time, transport::TimeOfDay, wire::ClockReading};
+use crate::{transport::TimeOfDay, wire::ClockReading};
 use chinwag_proto::{
     causal::ReplicaId,
     node::{CLOCK_TOLERANCE_MS, TrustedTime},
@@ -87,7 +87,7 @@ pub(super) struct Sweep {
 
 impl Expiry {
     pub fn start(cx: &mut HostParts) -> Self {
-        let stored_ms = cx.journal.storage_mut().scratch().and_then(stored_time::load);
+        let stored_ms = cx.journal.storage_mut().load_time();
         Self { certain_clock: stored_ms.map(|ms| TimeOfDay::new(cx.now, ms)), ..Self::default() }
     }
 
@@ -210,7 +210,8 @@ impl Expiry {
 
         // The own clock counts, unless a majority says that it is wrong.
         let believed_ms = own_ms.clamp(time.earliest_ms, time.latest_ms);
-        let overdue_ms = delayed(believed_ms).saturating_sub(USUAL_DELAY_MS);
+        let usual_delay_ms = if self.delays_clients(cx.now) { 0 } else { USUAL_DELAY_MS };
+        let overdue_ms = delayed(believed_ms).saturating_sub(usual_delay_ms);
         Some(Sweep { cutoff_ms: Some(cutoff_ms), recent, overdue_ms })
     }
 

@@ -62,6 +62,11 @@ pub trait Storage {
         self.scratch().map_or(Ok(()), |disk| super::stored_time::store(disk, time_ms))
     }
 
+    /// Returns the last time that [`Storage::store_time`] has stored, if it has survived.
+    fn load_time(&mut self) -> Option<u64> {
+        self.scratch().and_then(super::stored_time::load)
+    }
+
     /// Reserves space for a batch of up to `bytes` bytes, so that appending it cannot find the disk full.
     /// After [`StorageError::NoSpace`], nothing has changed, and the call can be retried.
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError>;
@@ -313,9 +318,19 @@ pub struct MemoryStorage {
     saved: SavedState,
     /// True between `begin_checkpoint` and `finish_checkpoint`.
     is_running: bool,
+    time_ms: Option<u64>,
 }
 
 impl Storage for MemoryStorage {
+    fn store_time(&mut self, time_ms: u64) -> Result<(), StorageError> {
+        self.time_ms = Some(time_ms);
+        Ok(())
+    }
+
+    fn load_time(&mut self) -> Option<u64> {
+        self.time_ms
+    }
+
     fn load(&mut self) -> Result<SavedState, StorageError> {
         self.is_running = false;
         Ok(self.saved.clone())

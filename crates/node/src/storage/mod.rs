@@ -45,7 +45,7 @@ pub mod remains;
 pub mod root;
 pub mod salvage;
 mod snapshot_format;
-pub(crate) mod stored_time;
+mod stored_time;
 
 pub use background::{Background, catch_read_failure};
 pub use backup::{
