@@ -647,7 +647,7 @@ class CacheTests(SimpleTestCase):
                 results = [finish(method(rows)) for method in methods]
 
             self.assertEqual((results, cache.get_many(rows)), ([[], rows, None], {}))
-            # The read has three parts and each write five. A write can take two requests, and a deletion reads.
+            # The read has three parts and each write five, of up to two requests. A deletion also reads.
             self.assertLessEqual(send.call_count, 5 * 2 + 3 + 5 * 3)
 
     def test_many_large_values_are_split(self):
