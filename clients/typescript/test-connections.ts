@@ -2,9 +2,10 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import dns from "node:dns";
 import { EventEmitter, once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
-import { type AddressInfo, createServer as createTcpServer } from "node:net";
+import { type AddressInfo, connect, createServer as createTcpServer } from "node:net";
 import { text } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
@@ -285,6 +286,45 @@ test("an idle client keeps no program running", LIMIT, async (context) => {
 
   assert.equal(stdout, "[]\n");
 });
+
+/**
+ * Gives every host the addresses in `delaysMs`, each of which accepts a connection after its delay. `Infinity` is
+ * an address that stays silent. Returns the URL of the server with a name.
+ */
+async function withAddresses(context: TestContext, server: FakeServer, delaysMs: Record<string, number>) {
+  const found = Object.keys(delaysMs).map((address) => ({ address, family: 4 }));
+  context.mock.method(dns, "lookup", (_: string, __: object, done: (...result: unknown[]) => void) => {
+    setImmediate(done, null, found);
+  });
+
+  // Only the handle of a socket is below the choice that Node.js makes among addresses.
+  const { port } = new URL(server.url);
+  const socket = connect(Number(port), "127.0.0.1");
+  await once(socket, "connect");
+  const handles = Object.getPrototypeOf(Reflect.get(socket, "_handle"));
+  socket.destroy();
+
+  const original = handles.connect;
+  context.mock.method(handles, "connect", function (this: object, request: object, to: string, port: number) {
+    const delayMs = delaysMs[to];
+    if (delayMs < Infinity) void setTimeout(delayMs).then(() => original.call(this, request, to, port));
+    return 0;
+  });
+  return `http://several.test:${port}`;
+}
+
+// Only 127.0.0.1 has a server.
+for (const [name, delaysMs] of Object.entries<Record<string, number>>({
+  "a distant address is reached before a refusing one": { "127.0.0.1": 700, "127.0.0.2": 0 },
+  "a distant address is reached before a silent one": { "127.0.0.1": 700, "127.0.0.2": Infinity },
+  "an address is reached after failing ones": { "127.0.0.2": Infinity, "127.0.0.3": 0, "127.0.0.1": 0 },
+})) {
+  test(name, LIMIT, async (context) => {
+    const url = await withAddresses(context, await FakeServer.start(context), delaysMs);
+
+    assert.equal(await new Client(url).get("key"), undefined);
+  });
+}
 
 test("an interrupted reload reports only the differences", LIMIT, async (context) => {
   const server = await FakeServer.start(context);

@@ -1,6 +1,7 @@
 // The transport for Node.js, where undici's own interface needs far less processor time than `fetch`.
 //
 // This module imports only types, so that browsers can load it too, and their bundles contain no undici.
+import { connectToAny } from "./addresses.js";
 import { isSuccess, NotSentError, StaleConnectionError, } from "./transport.js";
 /** An idle connection closes after this time, before most servers, proxies and NATs would drop it. */
 const IDLE_TIMEOUT_MS = 4_000;
@@ -125,27 +126,19 @@ class Origin {
             void connection.client.close();
     }
     /** Opens a connection. Rejects with `NotSentError` if that fails, or if the scope closes first. */
-    connect(scope) {
+    async connect(scope) {
         const { protocol, host, port } = this.#url;
         const hostname = this.#url.hostname.replace(/^\[(.*)\]$/, "$1");
-        return new Promise((resolve, reject) => {
-            let isConnecting = true;
-            // The connector returns its socket, although its declaration does not say so.
-            const socket = this.#connector({ protocol, host, hostname, port }, (...[error]) => {
-                isConnecting = false;
-                if (error || !socket.remoteAddress) {
-                    socket.destroy();
-                    reject(new NotSentError(error ?? new Error("the connection was reset")));
-                }
-                else {
-                    resolve(this.#wrap(socket));
-                }
-            });
-            scope.onClose(() => {
-                if (isConnecting)
-                    socket.destroy(new Error("the request was aborted"));
-            });
+        // The connector checks the certificate against `host`. It returns its socket, although its declaration does
+        // not say so.
+        const connect = (address, done) => this.#connector({ protocol, host, hostname: address, port }, (...[error]) => done(error));
+        const socket = await connectToAny(hostname, connect, scope).catch((error) => {
+            throw new NotSentError(error);
         });
+        if (socket.remoteAddress && !scope.isClosed)
+            return this.#wrap(socket);
+        socket.destroy();
+        throw new NotSentError(new Error("the connection was reset"));
     }
     #wrap(socket) {
         const connect = (_, done) => {

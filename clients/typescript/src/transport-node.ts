@@ -5,6 +5,7 @@
 import type { Socket } from "node:net";
 import type { Readable } from "node:stream";
 import type * as Undici from "undici";
+import { type Connect, connectToAny } from "./addresses.js";
 import type { Scope } from "./time.js";
 import {
   type HttpRequest,
@@ -159,27 +160,24 @@ class Origin {
   }
 
   /** Opens a connection. Rejects with `NotSentError` if that fails, or if the scope closes first. */
-  connect(scope: Scope): Promise<Connection> {
+  async connect(scope: Scope): Promise<Connection> {
     const { protocol, host, port } = this.#url;
     const hostname = this.#url.hostname.replace(/^\[(.*)\]$/, "$1");
 
-    return new Promise((resolve, reject) => {
-      let isConnecting = true;
-      // The connector returns its socket, although its declaration does not say so.
-      const socket = this.#connector({ protocol, host, hostname, port }, (...[error]) => {
-        isConnecting = false;
-        if (error || !socket.remoteAddress) {
-          socket.destroy();
-          reject(new NotSentError(error ?? new Error("the connection was reset")));
-        } else {
-          resolve(this.#wrap(socket));
-        }
-      }) as unknown as Socket;
+    // The connector checks the certificate against `host`. It returns its socket, although its declaration does
+    // not say so.
+    const connect: Connect = (address, done) =>
+      this.#connector({ protocol, host, hostname: address, port }, (...[error]) =>
+        done(error),
+      ) as unknown as Socket;
 
-      scope.onClose(() => {
-        if (isConnecting) socket.destroy(new Error("the request was aborted"));
-      });
+    const socket = await connectToAny(hostname, connect, scope).catch((error) => {
+      throw new NotSentError(error);
     });
+    if (socket.remoteAddress && !scope.isClosed) return this.#wrap(socket);
+
+    socket.destroy();
+    throw new NotSentError(new Error("the connection was reset"));
   }
 
   #wrap(socket: Socket): Connection {
