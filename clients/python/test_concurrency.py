@@ -14,6 +14,7 @@ if KIND != "asyncio":
     sys.modules["aiohttp"] = None  # As if it were not installed.
 
 import asyncio
+import json
 import os
 import re
 import resource
@@ -107,6 +108,13 @@ class Relay(socketserver.ThreadingTCPServer):
         for front in self.connections.copy():
             with suppress(OSError):
                 front.shutdown(socket.SHUT_RDWR)
+
+
+def page(cursor: str | None, cleared: list[str], *keys: str) -> bytes:
+    """Returns an event of a watch of a prefix. Only the last page of a load has a cursor."""
+    items = [{"key": key, "version": "1", "values": [], "ttl_ms": None} for key in keys]
+    event = {"cleared": cleared, "absent": [], "items": items, "cursor": cursor}
+    return f"data: {json.dumps(event)}\n\n".encode()
 
 
 class Tests(unittest.TestCase):
@@ -321,6 +329,41 @@ class Tests(unittest.TestCase):
         client.put(self.key, "meanwhile")
 
         self.assertEqual(next(watch).get("values"), ["meanwhile"])
+
+    def events_of(self, *pages: bytes) -> str:
+        """Returns the events of a watch whose server sends these pages, and then closes the connection."""
+        server = self.enterContext(socket.create_server(("127.0.0.1", 0)))
+        watch = self.enterContext(connect(f"http://127.0.0.1:{server.getsockname()[1]}").watch(prefix=""))
+
+        def serve() -> None:
+            with server.accept()[0] as connection:
+                connection.recv(1 << 16)
+                connection.sendall(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n" + b"".join(pages))
+
+        threads.submit(serve)
+        events = []
+        while (event := start(anext if KIND == "asyncio" else next, watch).result())[
+            "kind"
+        ] != "disconnected":
+            events.append(f"{event['kind']} {event.get('key', '')}".strip())
+        return ", ".join(events)
+
+    def test_copy_reports_each_reload_before_its_end(self) -> None:
+        loaded, restart = page("t-1", [""], "a", "b"), page(None, [""], "a", "gone")
+
+        events = self.events_of(loaded, restart, page(None, [""], "a"), page("t-2", []))
+
+        self.assertEqual(events, "changed a, changed b, complete, reloading, reloading, absent b, complete")
+
+    def test_first_load_reports_only_a_restart_or_a_delay(self) -> None:
+        first, further = page(None, [""], "a"), page(None, [], "a")
+
+        with mock.patch("chinwag._watch.monotonic", return_value=0):
+            quick, restarted = self.events_of(first, further), self.events_of(first, first)
+        with mock.patch("chinwag._watch.monotonic", side_effect=range(0, 600, 3)):
+            slow = self.events_of(first, further, further, further)
+
+        self.assertEqual([quick, restarted, slow], ["", "reloading", "reloading, reloading"])
 
 
 unittest.main(argv=[sys.argv[0], *NAMES])

@@ -326,26 +326,67 @@ for (const [name, delaysMs] of Object.entries<Record<string, number>>({
   });
 }
 
-test("an interrupted reload reports only the differences", LIMIT, async (context) => {
+/** Returns an event of a watch of a prefix. Only the last page of a load has a cursor. */
+function page(cursor: string | null, cleared: string[], ...keys: string[]): string {
+  const items = keys.map((key) => ({ key, version: "1", values: [], ttl_ms: null }));
+  return `data: ${JSON.stringify({ cleared, absent: [], items, cursor })}\n\n`;
+}
+
+/** Returns the events of a watch whose server sends each text over one connection, and then closes it. */
+async function eventsOf(context: TestContext, ...texts: string[]): Promise<string> {
   const server = await FakeServer.start(context);
-  const story: string[] = [];
+  const events: string[] = [];
   const read = async () => {
     for await (const event of new Client(server.url).watch({ prefix: "" })) {
-      story.push("key" in event ? `${event.kind} ${event.key}` : event.kind);
-      if (story.length === 8) return;
+      if (event.kind === "disconnected" && server.watches.length === texts.length) return;
+      events.push("key" in event ? `${event.kind} ${event.key}` : event.kind);
     }
-  };
-  const page = (cursor: string | null, cleared: string[], ...keys: string[]) => {
-    const items = keys.map((key) => ({ key, version: "1", values: [], ttl_ms: null }));
-    return `data: ${JSON.stringify({ cleared, absent: [], items, cursor })}\n\n`;
   };
 
   const reading = read();
-  await server.until(() => server.watches.length === 1);
-  server.watches[0].end(page("t-1", [""], "a", "b", "c") + page(null, [""], "x"));
-  await server.until(() => server.watches.length === 2);
-  server.watches[1].end(page(null, [""], "a") + page("t-2", [], "c"));
+  for (const [index, pages] of texts.entries()) {
+    await server.until(() => server.watches.length > index);
+    server.watches[index].end(pages);
+  }
   await reading;
+  return events.join(", ");
+}
 
-  assert.deepEqual(story.slice(3), ["complete", "disconnected", "connected", "absent b", "complete"]);
+test("an interrupted reload reports only the differences", LIMIT, async (context) => {
+  const interrupted = page("t-1", [""], "a", "b") + page(null, [""], "x");
+
+  const events = await eventsOf(context, interrupted, page(null, [""], "a") + page("t-2", []));
+
+  assert.equal(
+    events,
+    "changed a, changed b, complete, reloading, disconnected, connected, reloading, absent b, complete",
+  );
+});
+
+test("a copy reports each reload before its end", LIMIT, async (context) => {
+  const restart = page(null, [""], "a");
+
+  const events = await eventsOf(context, page("t-1", [""], "a") + restart + restart + page("t-2", []));
+
+  assert.equal(events, "changed a, complete, reloading, reloading, complete");
+});
+
+test("a first load reports only a restart or a delay", LIMIT, async (context) => {
+  const [first, further] = [page(null, [""], "a"), page(null, [], "a")];
+  let [timeMs, pageMs] = [performance.now(), 0];
+  context.mock.method(performance, "now", () => timeMs);
+  const { parse } = JSON;
+  context.mock.method(JSON, "parse", (text: string) => {
+    timeMs += pageMs;
+    return parse(text);
+  });
+
+  const [quick, restarted] = [
+    await eventsOf(context, first + further),
+    await eventsOf(context, first + first),
+  ];
+  pageMs = 3_000;
+  const slow = await eventsOf(context, first + further.repeat(4));
+
+  assert.deepEqual([quick, restarted, slow], ["", "reloading", "reloading, reloading"]);
 });

@@ -78,6 +78,15 @@ class Complete(TypedDict):
     kind: Literal["complete"]
 
 
+class Reloading(TypedDict):
+    """The watch's local copy is out of date until the next `complete`.
+
+    The watch begins to load all keys again, or a load has taken another 5 s.
+    """
+
+    kind: Literal["reloading"]
+
+
 class Disconnected(TypedDict):
     """The data can be out of date, because the server is gone or has no contact with a quorum."""
 
@@ -91,7 +100,7 @@ class Connected(TypedDict):
     kind: Literal["connected"]
 
 
-Event = Changed | Absent | Complete | Disconnected | Connected
+Event = Changed | Absent | Complete | Reloading | Disconnected | Connected
 
 
 @dataclass(frozen=True)

@@ -5,6 +5,7 @@ import math
 from collections import deque
 from collections.abc import Callable, Iterator
 from copy import deepcopy
+from time import monotonic
 from types import MappingProxyType
 from typing import Any, Generic, Self, TypeVar, cast
 
@@ -18,6 +19,10 @@ from ._transport import Transport, finish
 from ._types import Changed, Event, Item, checked, decode_item
 
 E = TypeVar("E")
+
+#: Seconds between the events `reloading` of one load. Constant writes can keep a load from ending, and the
+#: silence would look like "no change".
+_REPORT_INTERVAL = 5.0
 
 
 class _Stream(Generic[E]):
@@ -171,6 +176,8 @@ class Watch(_Stream[Event]):
         #: page can bring back a key that an earlier one has cleared.
         self._staged: dict[str, Item | None] = {}
         self._is_loading = True
+        #: The time from which a further page causes `reloading`. `None` before the first page.
+        self._report_at: float | None = None
         #: The local copy of the watched keys. A batch or a load is applied to it as a whole, before the first
         #: of its events is yielded. Other threads must iterate over `items.copy()`, because it changes.
         self.items = MappingProxyType(self._items)
@@ -182,16 +189,29 @@ class Watch(_Stream[Event]):
             page = {**page, **page["answer"], "cleared": [""], "absent": []}
         elif self._selection["prefix"].startswith(tuple(page["cleared"])):
             self._is_loading = True
+            self._report_at = monotonic() + _REPORT_INTERVAL if self._report_at is None else -math.inf
+        self._stage(page)
 
+        # Only the last page has a cursor. It may never come, so the caller must not rely on the old copy.
+        if page["cursor"] is not None:
+            yield from self._commit()
+        elif self._report_at is not None and monotonic() >= self._report_at:
+            self._report_at = monotonic() + _REPORT_INTERVAL
+            yield {"kind": "reloading"}
+
+    def _stage(self, page: Any) -> None:
+        removed = page["absent"]
         if cleared := tuple(page["cleared"]):
-            self._staged |= {key: None for key in [*self._items, *self._staged] if key.startswith(cleared)}
-        self._staged |= dict.fromkeys(page["absent"])
+            removed = [key for key in [*self._items, *self._staged] if key.startswith(cleared)] + removed
+
+        for key in removed:
+            if key in self._items:
+                self._staged[key] = None
+            else:  # Otherwise a load that never ends would collect all keys that have ever existed.
+                self._staged.pop(key, None)
         self._staged |= {item["key"]: decode_item(item) for item in page["items"]}
 
-        # Only the last page has a cursor.
-        if page["cursor"] is None:
-            return
-
+    def _commit(self) -> Iterator[Event]:
         staged, self._staged = self._staged, {}
         for key, item in staged.items():
             if item is None:

@@ -228,7 +228,10 @@ export type WatchSelection = {
 } | {
     keys: string[];
 };
-/** An event of `watch`. `complete` follows the events of the first load of all keys, and of each reload. */
+/**
+ * An event of `watch`. `complete` follows the events of the first load of all keys, and of each reload. From
+ * `reloading` until then, the copy is out of date: a reload has begun, or a load has taken another 5 s.
+ */
 export type WatchEvent = ({
     kind: "changed";
 } & Item) | {
@@ -236,6 +239,8 @@ export type WatchEvent = ({
     key: string;
 } | {
     kind: "complete";
+} | {
+    kind: "reloading";
 } | Contact;
 /** The events of a watch, and its copy of the keys. */
 export type Watch = Events<WatchEvent> & {

@@ -3,6 +3,12 @@ import { checkArray, checkText, invalid, isPlainObject } from "./arguments.js";
 import { toJson } from "./json.js";
 import { decodeItem, isSameItem } from "./store.js";
 import { closable, follow } from "./subscription.js";
+import { now } from "./time.js";
+/**
+ * The time between the events `reloading` of one load. Constant writes can keep a load from ending, and the
+ * silence would look like "no change".
+ */
+const REPORT_INTERVAL_MS = 5_000;
 export function startWatch(session, what, signal) {
     const selection = selectionOf(what);
     const copy = new Copy(selection.prefix);
@@ -29,6 +35,8 @@ class Copy {
     /** The next state of each key that may differ. Null is an absent key. */
     #staged = new Map();
     #isLoading = true;
+    /** The time from which a further page causes `reloading`. Undefined before the first page. */
+    #reportAt;
     constructor(prefix) {
         this.#prefix = prefix;
     }
@@ -41,24 +49,41 @@ class Copy {
             const page = "cleared" in message ? message : { cleared: [""], absent: [], items: message.answer?.items };
             if (!page.items)
                 continue;
+            if (page.cleared.some((prefix) => this.#prefix?.startsWith(prefix)))
+                this.#beginLoad();
             this.#stage(page);
-            if (message.cursor)
+            // Only the last page has a cursor. It may never come, so the consumer must not rely on the old copy.
+            if (message.cursor) {
                 yield* this.#commit();
+            }
+            else if (this.#reportAt !== undefined && now() >= this.#reportAt) {
+                this.#reportAt = now() + REPORT_INTERVAL_MS;
+                yield { kind: "reloading" };
+            }
         }
+    }
+    #beginLoad() {
+        this.#isLoading = true;
+        this.#reportAt = this.#reportAt === undefined ? now() + REPORT_INTERVAL_MS : -Infinity;
     }
     #stage({ cleared, absent, items = [] }) {
         for (const prefix of cleared) {
-            if (this.#prefix?.startsWith(prefix))
-                this.#isLoading = true;
             for (const key of [...this.items.keys(), ...this.#staged.keys()]) {
                 if (key.startsWith(prefix))
-                    this.#staged.set(key, null);
+                    this.#stageRemoval(key);
             }
         }
         for (const key of absent)
-            this.#staged.set(key, null);
+            this.#stageRemoval(key);
         for (const item of items)
             this.#staged.set(item.key, decodeItem(item));
+    }
+    #stageRemoval(key) {
+        // A load that never ends must not collect all keys that have ever existed.
+        if (this.items.has(key))
+            this.#staged.set(key, null);
+        else
+            this.#staged.delete(key);
     }
     #commit() {
         const events = [];

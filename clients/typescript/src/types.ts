@@ -148,9 +148,16 @@ export type Contact = { kind: "disconnected"; reason: string } | { kind: "connec
 /** The keys that a watch follows. */
 export type WatchSelection = { prefix: string } | { key: string } | { keys: string[] };
 
-/** An event of `watch`. `complete` follows the events of the first load of all keys, and of each reload. */
+/**
+ * An event of `watch`. `complete` follows the events of the first load of all keys, and of each reload. From
+ * `reloading` until then, the copy is out of date: a reload has begun, or a load has taken another 5 s.
+ */
 export type WatchEvent =
-  ({ kind: "changed" } & Item) | { kind: "absent"; key: string } | { kind: "complete" } | Contact;
+  | ({ kind: "changed" } & Item)
+  | { kind: "absent"; key: string }
+  | { kind: "complete" }
+  | { kind: "reloading" }
+  | Contact;
 
 /** The events of a watch, and its copy of the keys. */
 export type Watch = Events<WatchEvent> & { items: ReadonlyMap<string, Item> };

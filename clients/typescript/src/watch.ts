@@ -5,7 +5,14 @@ import { toJson } from "./json.js";
 import type { Session } from "./session.js";
 import { decodeItem, isSameItem, type RawItem } from "./store.js";
 import { closable, follow, type Message, type Selection } from "./subscription.js";
+import { now } from "./time.js";
 import type { Contact, Item, Watch, WatchEvent, WatchSelection } from "./types.js";
+
+/**
+ * The time between the events `reloading` of one load. Constant writes can keep a load from ending, and the
+ * silence would look like "no change".
+ */
+const REPORT_INTERVAL_MS = 5_000;
 
 interface Page {
   /** Prefixes whose keys are gone, unless this page or a later one has them again. */
@@ -47,6 +54,8 @@ class Copy {
   /** The next state of each key that may differ. Null is an absent key. */
   readonly #staged = new Map<string, Item | null>();
   #isLoading = true;
+  /** The time from which a further page causes `reloading`. Undefined before the first page. */
+  #reportAt: number | undefined;
 
   constructor(prefix: string | undefined) {
     this.#prefix = prefix;
@@ -63,21 +72,39 @@ class Copy {
         "cleared" in message ? message : { cleared: [""], absent: [], items: message.answer?.items };
       if (!page.items) continue;
 
+      if (page.cleared.some((prefix) => this.#prefix?.startsWith(prefix))) this.#beginLoad();
       this.#stage(page);
-      if (message.cursor) yield* this.#commit();
+
+      // Only the last page has a cursor. It may never come, so the consumer must not rely on the old copy.
+      if (message.cursor) {
+        yield* this.#commit();
+      } else if (this.#reportAt !== undefined && now() >= this.#reportAt) {
+        this.#reportAt = now() + REPORT_INTERVAL_MS;
+        yield { kind: "reloading" };
+      }
     }
+  }
+
+  #beginLoad(): void {
+    this.#isLoading = true;
+    this.#reportAt = this.#reportAt === undefined ? now() + REPORT_INTERVAL_MS : -Infinity;
   }
 
   #stage({ cleared, absent, items = [] }: Page): void {
     for (const prefix of cleared) {
-      if (this.#prefix?.startsWith(prefix)) this.#isLoading = true;
       for (const key of [...this.items.keys(), ...this.#staged.keys()]) {
-        if (key.startsWith(prefix)) this.#staged.set(key, null);
+        if (key.startsWith(prefix)) this.#stageRemoval(key);
       }
     }
 
-    for (const key of absent) this.#staged.set(key, null);
+    for (const key of absent) this.#stageRemoval(key);
     for (const item of items) this.#staged.set(item.key, decodeItem(item));
+  }
+
+  #stageRemoval(key: string): void {
+    // A load that never ends must not collect all keys that have ever existed.
+    if (this.items.has(key)) this.#staged.set(key, null);
+    else this.#staged.delete(key);
   }
 
   #commit(): WatchEvent[] {
