@@ -25,7 +25,7 @@ from django.contrib.sessions.backends.base import UpdateError
 from django.core.cache import cache, caches
 from django.core.exceptions import ImproperlyConfigured
 from django.core.management import call_command
-from django.http import HttpResponse, JsonResponse
+from django.http import HttpRequest, HttpResponse, JsonResponse, StreamingHttpResponse
 from django.test import RequestFactory, SimpleTestCase, TestCase, override_settings
 from django.urls import path
 
@@ -87,7 +87,23 @@ def forget(request):
     return response
 
 
-urlpatterns = [path("", name), path("contents", contents), path("forget", forget)]
+def news(request: HttpRequest) -> HttpResponse:
+    """Uses the session as the parameter `do` says, and invites all caches to store the page."""
+    action = request.GET["do"]
+    if action == "stream":
+        return StreamingHttpResponse(request.session.get("name", "") for _ in range(1))
+
+    if action == "read":
+        request.session.get("name")
+    elif action == "write":
+        request.session["last"] = "news"
+    elif action == "logout":
+        request.session.flush()
+    directives = 'Public, max-age=60, s-maxage=600, private="a,b"'
+    return HttpResponse(headers={"Cache-Control": directives, "CDN-Cache-Control": "max-age=600"})
+
+
+urlpatterns = [path("", name), path("contents", contents), path("forget", forget), path("news", news)]
 
 
 def there():
@@ -157,6 +173,27 @@ class SessionTests(SimpleTestCase):
         query = {"call": call, "update": json.dumps(update)}
         response = self.client.generic(method, "/contents", query_params=query)
         return response.json(), self.client.cookies["sessionid"].value
+
+    def caching(self, cookie: str, action: str) -> tuple[str | None, str | None]:
+        """Returns the headers of the page `news` for all caches, and for a CDN."""
+        self.client.cookies.clear()
+        if cookie:
+            self.client.cookies["sessionid"] = cookie
+        response = self.client.get("/news", {"do": action})
+        return response.get("Cache-Control"), response.get("CDN-Cache-Control")
+
+    def test_response_with_cookie_or_data_is_private(self) -> None:
+        _, ann = self.visit(name="Ann")
+
+        for cookie, action in [("", "write"), (ann, "read"), (ann, "write"), (ann, "logout")]:
+            self.assertEqual(self.caching(cookie, action), ("private, max-age=60", None), action)
+        self.assertEqual(self.caching(ann, "stream"), ("private", None))
+
+    def test_response_without_a_session_stays_public(self) -> None:
+        _, ann = self.visit(name="Ann")
+
+        for cookie, action in [("", "read"), (ann, "nothing")]:
+            self.assertEqual(self.caching(cookie, action)[1], "max-age=600", action)
 
     def test_missing_or_forged_token_is_no_login(self):
         _, old = self.visit(name="old")

@@ -29,6 +29,10 @@ const [program, directory, ...urls] = process.argv.slice(2);
 const SID = "connect.sid";
 const OPTIONS = { secret: "test", resave: false, saveUninitialized: false, cookie: { maxAge: 600_000 } };
 const LIMIT = { timeout: 60_000 };
+const PUBLIC = {
+  "Cache-Control": 'Public, max-age=60, s-maxage=600, private="a,b"',
+  "CDN-Cache-Control": "max-age=600",
+};
 const events = new EventEmitter();
 
 /** Starts an application, and returns a function that requests a page and updates the cookies. */
@@ -37,11 +41,21 @@ async function site(url: string, options: Options = {}) {
   // cookie-parser passes its secret on in this way.
   Object.assign(app.request, { secret: "of cookie-parser" });
   app.use(compression({ threshold: 0, filter: (request) => "precompress" in request.query }));
+  // Like express-cache-controller, this sets its headers after those of all later middleware.
+  app.use((request, response, next) => {
+    const { writeHead } = response;
+    response.writeHead = (...args: unknown[]) => {
+      if ("lastly" in request.query) response.set(PUBLIC);
+      return Reflect.apply(writeHead, response, args);
+    };
+    next();
+  });
   app.use(sessions(session, new Client(url), { ...OPTIONS, ...options } as typeof OPTIONS));
   app.use(compression({ threshold: 0, filter: (request) => "compress" in request.query }));
 
-  app.use(async (request, _, next) => {
+  app.use(async (request, response, next) => {
     const { query } = request;
+    if ("public" in query) response.set(PUBLIC);
     if ("slow" in query) await new Promise((resume) => events.emit("waits", resume));
     if ("regenerate" in query) await new Promise((done) => request.session.regenerate(done));
     if ("generate" in query) request.sessionStore.generate(request);
@@ -67,6 +81,11 @@ async function site(url: string, options: Options = {}) {
   });
   app.get("/cookie", (_, response) => response.cookie("theme", "dark").send("set"));
   app.get("/head", (_, response) => response.writeHead(200, { "Set-Cookie": "theme=dark" }).end("set"));
+  app.get("/news", (_, response) => response.writeHead(200, PUBLIC).end("news"));
+  app.get("/greeting", (request, response) => {
+    response.write("Hello ");
+    response.end(request.session.name);
+  });
   app.get("/late", (request, response) => {
     response.write("begun");
     request.session.name = "Late";
@@ -88,6 +107,7 @@ async function site(url: string, options: Options = {}) {
     const pairs = Object.entries(cookies).map((pair) => pair.join("="));
     const headers = { cookie: pairs.join("; "), connection: "close" };
     const response = await fetch(`${base}/${path}`, { method, headers });
+    events.emit("headers", response.headers);
     for (const line of response.headers.getSetCookie()) {
       events.emit("cookie", line);
       const [name, value] = line.split(/[=;]/);
@@ -199,6 +219,44 @@ test("the application's own cookies are kept", async () => {
 
     assert.deepEqual([cookies.theme, await there(cookies)], ["dark", "Ann"]);
   }
+});
+
+// ---- shared caches ----
+
+/** Returns the headers of a page for all caches, and for a CDN. */
+async function caching(cookies: Cookies, path: string, page = here): Promise<(string | null)[]> {
+  const [[headers]] = await Promise.all([once(events, "headers"), page(cookies, path)]);
+  return Object.keys(PUBLIC).map((name) => headers.get(name));
+}
+
+test("a response with the cookie is private", async () => {
+  const rolling = await site(urls[0], { rolling: true });
+
+  const found = [await caching({}, "news?count"), await caching(await login(), "news", rolling)];
+  for (const path of ["?public&count", "news?count&compress", "?count&lastly", "logout?public"]) {
+    found.push(await caching(await login(), path));
+  }
+
+  assert.deepEqual(found, Array(6).fill(["private, max-age=60", null]));
+});
+
+test("a response that can show the session is private", async () => {
+  const ann = await login();
+
+  for (const path of ["?public", "id?public", "?lastly"]) {
+    assert.deepEqual(await caching(ann, path), ["private, max-age=60", null], path);
+  }
+  assert.deepEqual(await caching(ann, "greeting"), ["private", null]);
+});
+
+test("a response without the session stays public", async () => {
+  const found = [await caching({}, "?public"), await caching(await login(), "news")];
+
+  assert.deepEqual(found, Array(2).fill(Object.values(PUBLIC)));
+});
+
+test("the error of a failed save is not public", LIMIT, async () => {
+  assert.deepEqual(await caching({}, "?public&huge"), [null, null]);
 });
 
 // ---- options ----

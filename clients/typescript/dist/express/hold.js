@@ -2,6 +2,7 @@
 //
 // The application must not notice. So the response behaves as if its head had been sent.
 import { ServerResponse } from "node:http";
+import { SHARED_CACHE_HEADER } from "./caching.js";
 /** The headers that belong to one response, and would be wrong on the error page that replaces it. */
 const OWN_HEADERS = /^(cache-control|content-(?!security).*|etag|expires|last-modified|location|set-cookie)$/;
 /**
@@ -49,7 +50,7 @@ export function holdWhileSaving(request, response, saves, fail) {
             mayCommit = false;
             hasEnded = false;
             for (const name of response.getHeaderNames?.() ?? []) {
-                if (OWN_HEADERS.test(name))
+                if (OWN_HEADERS.test(name) || SHARED_CACHE_HEADER.test(name))
                     response.removeHeader(name);
             }
         }

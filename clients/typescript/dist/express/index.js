@@ -3,6 +3,7 @@
 // express-session reads and writes the cookie, and makes `request.session`. But it saves a session only after
 // the head of the response, too late for the cookie to carry a token. So visit.ts decides when to save.
 import { invalid } from "../arguments.js";
+import { makePrivate } from "./caching.js";
 import { holdWhileSaving } from "./hold.js";
 import { Visit } from "./visit.js";
 /** With these options, express-session sends the cookie in every response for which it has a value. */
@@ -76,9 +77,15 @@ function replaceIdInCookie(request, response) {
         return Reflect.apply(inner, response, args);
     };
     return (visit) => {
-        beforeHead = () => visit.removeCookieAfterLogout(response);
         const outer = response.writeHead;
         response.writeHead = (...args) => {
+            // From here on, this function and express-session read the session, which says nothing about the page.
+            const { wasRead } = visit;
+            beforeHead = () => {
+                visit.removeCookieAfterLogout(response);
+                if (wasRead || visit.isPersonal(response))
+                    makePrivate(response);
+            };
             const { sessionID, session } = request;
             restoreId = () => Object.assign(request, { sessionID }, session && { session });
             request.sessionID = visit.cookieValue();

@@ -20,6 +20,8 @@ export declare class Visit implements Saves {
      */
     constructor(settings: Settings, request: SessionRequest, store: Store, fail: Callback);
     get isSuspended(): boolean;
+    /** Whether the request has come with a session, and the application has looked at it. */
+    get wasRead(): boolean;
     /** Notes the session with which the application begins. */
     begin(): void;
     commit(): void;
@@ -27,4 +29,10 @@ export declare class Visit implements Saves {
     cookieValue(): string | undefined;
     /** Removes the cookie of a destroyed session, which a site would accept until it hears of the logout. */
     removeCookieAfterLogout(response: ServerResponse): void;
+    /**
+     * Returns whether a response belongs to one user even if the application has not read the session so far.
+     *
+     * A stream can still read it after the head, so only the application's own `Cache-Control` rules this out.
+     */
+    isPersonal(response: ServerResponse): boolean;
 }

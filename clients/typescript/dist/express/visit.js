@@ -28,6 +28,7 @@ export class Visit {
     #suspended = [];
     /** The session with which the application has begun. */
     #first;
+    #wasRead = false;
     /**
      * Adds the methods that express-session and the application call to `store`.
      * @param fail Gets the errors that no callback handles.
@@ -49,6 +50,10 @@ export class Visit {
     get isSuspended() {
         return this.#suspended[0]?.hasEnded === false;
     }
+    /** Whether the request has come with a session, and the application has looked at it. */
+    get wasRead() {
+        return this.#wasRead;
+    }
     get #isPageView() {
         return SAFE_METHODS.includes(this.#request.method ?? "");
     }
@@ -61,9 +66,16 @@ export class Visit {
         const needsNoSave = !this.#received && (wouldShortenCookie || !this.#settings.saveUninitialized);
         if (needsNoSave)
             this.#contents.set(session.id, contentOf(session));
+        if (this.#cookie) {
+            this.#noteReadsOf("session");
+            this.#noteReadsOf("sessionID");
+        }
     }
     commit() {
+        // Only the reads of the application count.
+        const wasRead = this.#wasRead;
         const { session, sessionID } = this.#request;
+        this.#wasRead = wasRead;
         if (typeof sessionID !== "string" || this.#destroyed.has(sessionID))
             return;
         if (!session) {
@@ -104,12 +116,33 @@ export class Visit {
         const own = this.#first?.cookie;
         if (!own || !(this.#received ?? this.#suspended[0])?.hasEnded)
             return;
-        const { name } = this.#settings;
-        const others = [response.getHeader("Set-Cookie") ?? []].flat().map(String);
-        if (others.some((cookie) => cookie.startsWith(`${name}=`)))
+        if (this.#setsCookie(response))
             return;
         const expired = Object.assign(Object.create(Object.getPrototypeOf(own)), own, { expires: new Date(0) });
-        response.setHeader("Set-Cookie", [...others, expired.serialize(name, "")]);
+        response.setHeader("Set-Cookie", [...cookiesOf(response), expired.serialize(this.#settings.name, "")]);
+    }
+    /**
+     * Returns whether a response belongs to one user even if the application has not read the session so far.
+     *
+     * A stream can still read it after the head, so only the application's own `Cache-Control` rules this out.
+     */
+    isPersonal(response) {
+        return this.#setsCookie(response) || (this.#cookie !== "" && !response.hasHeader("Cache-Control"));
+    }
+    #setsCookie(response) {
+        return cookiesOf(response).some((cookie) => cookie.startsWith(`${this.#settings.name}=`));
+    }
+    #noteReadsOf(property) {
+        let value = this.#request[property];
+        Object.defineProperty(this.#request, property, {
+            get: () => {
+                this.#wasRead = true;
+                return value;
+            },
+            set: (next) => {
+                value = next;
+            },
+        });
     }
     /** Loads the session that a cookie names. express-session has checked the signature of its value. */
     async #receiveCookie(value) {
@@ -207,6 +240,9 @@ export class Visit {
 /** Wraps an error, or Express would send the `status` of the cluster's response to the browser. */
 function storeError(cause) {
     return new Error(`the session store has failed: ${cause.message}`, { cause });
+}
+function cookiesOf(response) {
+    return [response.getHeader("Set-Cookie") ?? []].flat().map(String);
 }
 function contentOf(data) {
     return JSON.stringify({ ...data, cookie: undefined });

@@ -6,6 +6,7 @@
 import type { ServerResponse } from "node:http";
 import { invalid } from "../arguments.js";
 import type { Client } from "../client.js";
+import { makePrivate } from "./caching.js";
 import { holdWhileSaving } from "./hold.js";
 import type { Middleware, Options, SessionModule, SessionRequest, StoreOptions } from "./types.js";
 import { Visit } from "./visit.js";
@@ -101,10 +102,15 @@ function replaceIdInCookie(request: SessionRequest, response: ServerResponse): (
   };
 
   return (visit) => {
-    beforeHead = () => visit.removeCookieAfterLogout(response);
-
     const outer = response.writeHead;
     response.writeHead = (...args: unknown[]) => {
+      // From here on, this function and express-session read the session, which says nothing about the page.
+      const { wasRead } = visit;
+      beforeHead = () => {
+        visit.removeCookieAfterLogout(response);
+        if (wasRead || visit.isPersonal(response)) makePrivate(response);
+      };
+
       const { sessionID, session } = request;
       restoreId = () => Object.assign(request, { sessionID }, session && { session });
       request.sessionID = visit.cookieValue();
