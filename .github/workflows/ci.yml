@@ -12,11 +12,15 @@ permissions:
 
 jobs:
   gate:
-    name: ${{ matrix.part }}
+    name: ${{ matrix.part }}${{ matrix.node != 24 && format(' with Node.js {0}', matrix.node) || '' }}
     strategy:
       fail-fast: false
       matrix:
         part: [reference, product, models, lints, conformance, simulation, proofs, deep-models, clients, upgrade, book]
+        node: [24]
+        # The oldest version that the JavaScript client supports.
+        include:
+          - {part: clients, node: 20}
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
@@ -24,14 +28,14 @@ jobs:
       # Some tests create network namespaces.
       options: --init --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           # The part `upgrade` builds the released commit.
           fetch-depth: 0
       # Debian's Node.js is too old for the JavaScript client.
-      - uses: actions/setup-node@v4
+      - uses: actions/setup-node@v7
         with:
-          node-version: 20
+          node-version: ${{ matrix.node }}
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.part }}
