@@ -75,21 +75,42 @@ fn on_machines(address: &str, suffix: &str) -> String {
 
 /// Returns the steps for `packaging/kubernetes.yaml`, in which an address begins with the name of its pod.
 ///
-/// The loops continue after an error, because a pod with an empty volume keeps exiting and runs no command.
+/// `each` continues after an error, because a pod with an empty volume keeps exiting and runs no command.
+///
+/// `kubectl exec` has no timeout, and hangs if the pod's node dies meanwhile. The program `timeout` would
+/// bypass an alias or function with which the operator selects the namespace, so `read -t` limits the wait.
+///
+/// The steps poll for the new pods, because a waiting `kubectl delete` can miss that a pod was replaced, and
+/// then never ends (kubernetes/kubernetes#135562). `kubectl wait` would take an old pod for the new one,
+/// because a pod that is being deleted still has the phase `Running`.
 fn in_kubernetes(address: &str, suffix: &str) -> String {
     let pod =
         address.split('.').next().filter(|host| host.starts_with("chinwag-")).unwrap_or("POD");
     format!(
         "In Kubernetes:
     pods=$(kubectl get pods -l app=chinwag -o name); volume=/var/lib/chinwag
-    for pod in $pods; do kubectl exec $pod -- touch $volume/paused; done
-    kubectl delete $pods
-    kubectl wait --for=create --for=jsonpath='{{.status.phase}}'=Running --timeout=5m $pods
-    for pod in $pods; do kubectl exec $pod -- mv -T $volume/data $volume/data.{suffix}; done
-    kubectl exec -i {pod} -- env CHINWAG_RING=- /usr/libexec/chinwag/start.sh \
+    exec_within() {{
+      read -t $1 < <(kubectl exec \"${{@:2}}\" >&2 && echo) ||
+        {{ echo \"failed or timed out: ${{*:2}}\"; false; }}
+    }}
+    each() {{ for pod in $pods; do exec_within 60 $pod -- \"$@\"; done; true; }}
+    await_new_pods() {{
+      end=$((SECONDS + 300)); state='{{.metadata.deletionTimestamp}}{{.status.phase}}'
+      for pod in $pods; do
+        until kubectl get $pod -o jsonpath=$state | grep -qx Running; do
+          ((SECONDS < end)) || {{ echo \"$pod was not replaced in time\"; return 1; }}
+          sleep 1
+        done
+      done
+    }}
+    each touch $volume/paused && kubectl delete --wait=false $pods && await_new_pods &&
+      each mv -T $volume/data $volume/data.{suffix} &&
+      exec_within 600 -i {pod} -- env CHINWAG_RING=- /usr/libexec/chinwag/start.sh \
         restore $volume/data.{suffix} < OPERATOR_RING &&
-      for pod in $pods; do kubectl exec $pod -- rm $volume/paused; done
-  If `restore` fails, the pods stay paused. Remove the cause, and repeat the last two lines."
+      each rm -f $volume/paused
+  Run these in bash. If the wait or `restore` fails or times out, the pods stay paused. Remove the cause, \
+  and repeat the last four lines. You can leave an empty pod that cannot start out of `pods`. Once \
+  `restore` has succeeded, repeat only the last line."
     )
 }
 
@@ -98,19 +119,49 @@ mod tests {
     use super::*;
     use std::process::Command;
 
-    #[test]
-    fn pods_resume_only_after_a_successful_restore() {
+    /// Stands in for a cluster with the one pod `a`, and for the clock.
+    const FAKES: &str = "
+        kubectl() {
+          case $* in
+            'get pods'*) echo a;;
+            get*) echo $POD_STATE;;
+            *restore*) return $RESTORE_STATUS;;
+            *) echo $*;;
+          esac
+        }
+        sleep() { SECONDS=$((SECONDS + 100)); }
+        exec 2>&1";
+
+    /// Runs the steps for Kubernetes, and returns their output with the other calls of `kubectl`.
+    fn run_steps(pod_state: &str, restore_status: &str) -> String {
         let steps = in_kubernetes("chinwag-1.chinwag:4001", "1800000000");
         let steps = steps.replace("OPERATOR_RING", "/dev/null");
         let commands: Vec<_> = steps.lines().filter(|line| line.starts_with("    ")).collect();
-        let kubectl = "case $* in get*) echo a;; *restore*) return $STATUS;; *) echo $*;; esac";
-        let script = format!("kubectl() {{ {kubectl}; }}\n{}", commands.join("\n"));
+        let script = format!("{FAKES}\n{}", commands.join("\n"));
 
+        let mut shell = Command::new("bash");
+        shell.env("POD_STATE", pod_state).env("RESTORE_STATUS", restore_status);
+        String::from_utf8(shell.args(["-c", &script]).output().unwrap().stdout).unwrap()
+    }
+
+    #[test]
+    fn pods_resume_only_after_a_successful_restore() {
         for status in ["0", "1"] {
-            let shell = Command::new("sh").args(["-c", &script]).env("STATUS", status).output();
+            let calls = run_steps("Running", status);
 
-            let calls = String::from_utf8(shell.unwrap().stdout).unwrap();
-            assert_eq!(calls.contains("exec a -- rm"), status == "0", "{calls}");
+            assert_eq!(calls.contains(" rm -f "), status == "0", "{calls}");
         }
+    }
+
+    #[test]
+    fn steps_give_up_if_an_old_pod_stays() {
+        let calls = run_steps("2027-01-05T18:00:00ZRunning", "0");
+
+        let expected = [
+            "exec a -- touch /var/lib/chinwag/paused",
+            "delete --wait=false a",
+            "a was not replaced in time",
+        ];
+        assert_eq!(calls.lines().collect::<Vec<_>>(), expected);
     }
 }
