@@ -29,19 +29,17 @@ pub struct TrustedTime {
     pub is_own_clock_wrong: bool,
 }
 
-impl TrustedTime {
+impl ReplicaNode {
     /// Returns the time of a member that has read no peer's clock since its start. `certain_ms` is a time
     /// that has surely passed. The member cannot tell a long downtime from a clock that is ahead.
-    pub fn unconfirmed(own_ms: u64, certain_ms: u64) -> Self {
-        Self {
-            earliest_ms: own_ms.min(certain_ms),
+    pub fn unconfirmed_time(&self, own_ms: u64, certain_ms: u64) -> TrustedTime {
+        TrustedTime {
+            earliest_ms: self.rules.unconfirmed_expiry_ms(own_ms, certain_ms),
             latest_ms: own_ms.max(certain_ms),
             is_own_clock_wrong: false,
         }
     }
-}
 
-impl ReplicaNode {
     /// Returns this member's own time, or the median of all clocks if most peers disagree with it.
     pub fn trusted_time(&self, own_ms: u64, peers_ms: &[u64]) -> TrustedTime {
         let differing = peers_ms.iter().filter(|ms| ms.abs_diff(own_ms) > CLOCK_TOLERANCE_MS);

@@ -81,6 +81,10 @@ rules! {
     /// A member trusts its clock unless it differs from those of most peers that the member hears from.
     fn trusts_own_clock(differing: usize, peers: usize) -> bool { 2 * differing <= peers }
 
+    /// A member whose clock no peer has confirmed removes a value only if a time that has surely passed
+    /// agrees.
+    fn unconfirmed_expiry_ms(own_ms: u64, certain_ms: u64) -> u64 { own_ms.min(certain_ms) }
+
     /// With an even number of clocks, expiry follows the earlier of the two medians, because removing a value
     /// cannot be undone.
     fn lower_median(clocks: usize) -> usize { (clocks - 1) / 2 }

@@ -383,6 +383,8 @@ pub const BUGS: &[Bug] = bugs! {
     // ---- expiry and leases ----
     "trusts a clock that its peers contradict", "each machine knows the time",
         { ordered.trusts_own_clock: |_, _| true } => killed("expiry", "nothing expires early");
+    "trusts its clock after a start without peers", "nobody contradicts it",
+        { ordered.unconfirmed_expiry_ms: |own_ms, _| own_ms } => killed("expiry", "nothing expires early");
     "follows the faster of two clocks", "either one is a median",
         { ordered.lower_median: |clocks| clocks / 2 } => killed("expiry", "nothing expires early");
     "follows the slowest clock", "then nothing expires early",

@@ -117,7 +117,7 @@ impl Expiry {
         let own_ms = self.own_clock.filter(|_| !cx.machine.node().is_read_replica())?.at(cx.now);
         if !self.is_confirmed(cx) {
             let certain_ms = self.certain_clock.map_or(0, |clock| clock.at(cx.now));
-            return Some(TrustedTime::unconfirmed(own_ms, certain_ms));
+            return Some(cx.machine.node().unconfirmed_time(own_ms, certain_ms));
         }
 
         let mut peers_ms = self.times_ms(cx.now, reachable_peers(cx, peers));

@@ -33,3 +33,25 @@ pub fn store(disk: &mut dyn Disk, time_ms: u64) -> Result<(), StorageError> {
         result => result,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::FaultyDisk;
+
+    #[test]
+    fn only_an_intact_file_has_a_time() {
+        let stored = *b"\x00\x10\xa5\xd4\xe8\x00\x00\x00\xff\xef\x5a\x2b\x17\xff\xff\xff";
+        let mut damaged = stored;
+        damaged[4] += 1;
+
+        let found = [&stored[..], &damaged, &stored[..15], &[0; 16]].map(|bytes| {
+            let mut disk = FaultyDisk::default();
+            disk.create(NAME).unwrap();
+            disk.write_at(NAME, 0, bytes).unwrap();
+            load(&mut disk)
+        });
+
+        assert_eq!(found, [Some(1_000_000_000_000), None, None, None]);
+    }
+}

@@ -37,6 +37,8 @@ pub struct Reading {
     pub own_ms: u64,
     /// The clocks of the peers that the replica can reach, in milliseconds.
     pub peers_ms: &'static [u64],
+    /// The replica's certain time, if it has read no peer's clock since its start.
+    pub certain_ms: Option<u64>,
     /// Whether an expiry is acceptable: the deadlines have really passed, or the replica has no peer whose
     /// clock could contradict its own.
     permits_expiry: bool,
@@ -44,14 +46,16 @@ pub struct Reading {
 
 /// The readings that a replica can see. After the last fault it sees only the first one, in which its own
 /// clock is slow.
-pub const READINGS: [Reading; 7] = [
-    Reading { own_ms: 0, peers_ms: &[60_000, 60_000], permits_expiry: true },
-    Reading { own_ms: 60_000, peers_ms: &[], permits_expiry: true },
-    Reading { own_ms: 1_999, peers_ms: &[], permits_expiry: false },
-    Reading { own_ms: 60_000, peers_ms: &[1_000, 1_000], permits_expiry: false },
-    Reading { own_ms: 1_000, peers_ms: &[60_000, 1_000], permits_expiry: false },
-    Reading { own_ms: 60_000, peers_ms: &[1_000], permits_expiry: false },
-    Reading { own_ms: 1_000, peers_ms: &[60_000], permits_expiry: false },
+pub const READINGS: [Reading; 9] = [
+    Reading { own_ms: 0, peers_ms: &[60_000, 60_000], certain_ms: None, permits_expiry: true },
+    Reading { own_ms: 60_000, peers_ms: &[], certain_ms: None, permits_expiry: true },
+    Reading { own_ms: 1_999, peers_ms: &[], certain_ms: None, permits_expiry: false },
+    Reading { own_ms: 60_000, peers_ms: &[1_000, 1_000], certain_ms: None, permits_expiry: false },
+    Reading { own_ms: 1_000, peers_ms: &[60_000, 1_000], certain_ms: None, permits_expiry: false },
+    Reading { own_ms: 60_000, peers_ms: &[1_000], certain_ms: None, permits_expiry: false },
+    Reading { own_ms: 1_000, peers_ms: &[60_000], certain_ms: None, permits_expiry: false },
+    Reading { own_ms: 60_000, peers_ms: &[], certain_ms: Some(1_000), permits_expiry: false },
+    Reading { own_ms: 1_000, peers_ms: &[], certain_ms: Some(60_000), permits_expiry: false },
 ];
 
 /// For each lease: the milliseconds since a replica has logged it, up to [`TTL_MS`].
@@ -129,7 +133,10 @@ impl ModelReplica {
     /// Returns the expiry operation that is due at this reading, if any. It gets an unused tag, and inherits
     /// the seeded bug that the model's writes carry.
     fn expiry(&self, local: &ModelReplicaState, reading: &Reading) -> Option<Op> {
-        let time = self.node.trusted_time(reading.own_ms, reading.peers_ms);
+        let time = match reading.certain_ms {
+            Some(certain_ms) => self.node.unconfirmed_time(reading.own_ms, certain_ms),
+            None => self.node.trusted_time(reading.own_ms, reading.peers_ms),
+        };
         let mut op = ReplicaNode::next_expiry(&local.state.durable, time.earliest_ms).ok()??;
 
         // The two replicas of a model use alternate tags, so that their expiries never share one.
