@@ -220,3 +220,21 @@ fn catch_up_waits_for_no_slow_member() {
     let time = cluster.now() - began;
     assert!(time < 30 * MS, "{time:?}");
 }
+
+#[test]
+fn short_log_is_discarded_twice_a_second() {
+    let cluster = SharedCluster::<chinwag_service::demos::Counter>::new(3);
+    let mut client = cluster.client(0, Duration::from_secs(10));
+    let mut discards = 0;
+
+    for _ in 0..100 {
+        let before = cluster.host(0).state().durable.discarded().clone();
+        client.update(1).unwrap();
+        cluster.pass(Duration::from_millis(50));
+        discards += usize::from(*cluster.host(0).state().durable.discarded() != before);
+    }
+    cluster.pass(Duration::from_secs(1));
+
+    assert!((5..=12).contains(&discards), "{discards}");
+    assert_eq!(cluster.host(0).status().log, 0);
+}

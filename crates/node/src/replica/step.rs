@@ -68,6 +68,7 @@ impl Host {
         if let Role::Member(member) = &mut self.role {
             member.read_replicas.on_changes(&fx.journal);
         }
+        self.retention.on_changes(now, &fx.journal);
         self.on_configuration_changes(&fx.journal);
         self.log_recorded(&fx.journal);
         self.cx.journal.queue(&mut fx.journal);

@@ -11,7 +11,7 @@
 //! needs a quorum. This file only decides when to act. The protocol decides whether a step is safe: see
 //! `src/membership/trimming.rs` and `src/causal/executed.rs`.
 
-use crate::{replica::state_machine::StateMachine, wire::TransferId};
+use crate::{protocol::Change, replica::state_machine::StateMachine, wire::TransferId};
 use chinwag_proto::{
     causal::{ReplicaId, Timestamp},
     membership::{ConfigurationAction, ConfigurationCommand, Period, Setting},
@@ -36,6 +36,10 @@ const TRIM_BACKOFF_FACTOR: u32 = 3;
 /// step took. Otherwise, when an absent member returns, the others would stall until their logs are empty.
 const DISCARD_BACKOFF_FACTOR: u32 = 1;
 
+/// A short log is discarded at most once in this time. Each discard needs a sync, and at low rates there
+/// would be more of these than of syncs for records.
+const DISCARD_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How long a member waits for a renewal before it asks again.
 const ASK_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
@@ -57,6 +61,8 @@ pub(crate) struct LogRetention {
     /// reads no clock, so the step's duration is known only when its caller next passes in the time.
     work: Option<(Duration, u32)>,
     backoff_until: Duration,
+    /// The earliest time at which a short log is discarded again.
+    discard_at: Duration,
     /// This member's last request for a renewal: the sum of the cut's entries and the period at that time,
     /// and the time itself.
     asked: Option<((u128, Period), Duration)>,
@@ -82,6 +88,7 @@ impl LogRetention {
             is_discarding: false,
             work: None,
             backoff_until: now,
+            discard_at: now,
             asked: None,
             snapshots: BTreeMap::new(),
         }
@@ -119,7 +126,8 @@ impl LogRetention {
     /// Returns the number of records that the next step may discard.
     pub fn discard_limit(&mut self, now: Duration, machine: &StateMachine) -> usize {
         if !self.has_backlog(machine) {
-            return usize::MAX;
+            let may_wait = machine.durable().log_len() <= STEP_RECORDS_MAX && now < self.discard_at;
+            return if may_wait { 0 } else { usize::MAX };
         }
 
         if machine.node().has_records_to_discard(machine.state()) {
@@ -130,6 +138,13 @@ impl LogRetention {
             self.is_discarding = true;
         }
         STEP_RECORDS_MAX
+    }
+
+    /// Notes the changes of a step.
+    pub fn on_changes(&mut self, now: Duration, changes: &[Change]) {
+        if changes.iter().any(|change| matches!(change, Change::Discard { .. })) {
+            self.discard_at = now + DISCARD_INTERVAL;
+        }
     }
 
     /// Returns a peer whose gossip timer should fire now, if discarding should continue. The protocol
