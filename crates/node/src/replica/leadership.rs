@@ -33,8 +33,9 @@ const MOVE_INTERVAL: Duration = Duration::from_secs(60);
 /// How long the peers have to answer a member that wants to lead, plus one round trip. Then it asks again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The number of consensus rounds of which the fastest shows how far the leader is from a quorum.
-const ROUNDS_MEASURED: usize = 4;
+/// The number of consensus rounds of which the fastest shows how far the leader is from a quorum. With fewer
+/// than a score needs, a burst of load at the leader could pass for distance.
+const ROUNDS_MEASURED: usize = LEAD_SCORE;
 
 /// A move must save more than this fraction of the round trip to the new quorum. Less can be due to jitter,
 /// or to the load at the leader.
