@@ -6,7 +6,8 @@ use chinwag_model_catalogue::store::{texts, write};
 use chinwag_node::{
     client::ClientError,
     protocol::{ErasedQuery, Message},
-    wire::Packet,
+    replica::Subscription,
+    wire::{Packet, Since},
 };
 use chinwag_proto::{
     Refusal, Sender,
@@ -14,7 +15,7 @@ use chinwag_proto::{
 };
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use chinwag_simulator::{machine::Node, plan::STORE};
-use std::time::Duration;
+use std::{task::Waker, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_MS: i64 = 3_600_000;
@@ -68,6 +69,20 @@ impl Site {
 
     fn reads(&self, replica: u16, key: &str) -> Option<bool> {
         self.finds(replica, StoreQuery::Lookup(key.into()))
+    }
+
+    fn watch(&self, replica: u16, key: &str) -> Subscription {
+        let subscriptions = self.0.host(replica).subscriptions(Waker::noop().clone());
+        let query = ErasedQuery::new::<Store>(StoreQuery::Lookup(key.into()));
+        let subscription = subscriptions.subscribe(query, Since::Now).unwrap();
+        self.0.pass(SECOND);
+        subscription
+    }
+
+    fn add_read_replica(&self) {
+        let node = Node::new(ReplicaId(3), self.0.cluster().config.service);
+        self.0.cluster().nodes.push(node);
+        self.0.restart_on(3, Default::default());
     }
 
     fn stored(&self, key: &str) -> [bool; 3] {
@@ -166,9 +181,7 @@ fn member_goes_by_its_own_clock_if_its_only_peer_is_behind() {
 #[test]
 fn read_replica_refuses_only_overdue_values() {
     let site = Site::new();
-    let node = Node::new(ReplicaId(3), site.0.cluster().config.service);
-    site.0.cluster().nodes.push(node);
-    site.0.restart_on(3, Default::default());
+    site.add_read_replica();
     site.write("link", 15);
     site.update(write("price", "3", None));
     site.0.pass(5 * SECOND);
@@ -188,4 +201,21 @@ fn read_replica_refuses_only_overdue_values() {
     site.0.pass(12 * SECOND);
 
     assert_eq!([with_contact, is_refused("link"), is_refused("price")], [false, true, false]);
+}
+
+#[test]
+fn cut_off_replica_ends_only_watches_of_overdue_values() {
+    let site = Site::new();
+    site.add_read_replica();
+    site.write("link", 15);
+    site.update(write("price", "3", None));
+    site.0.pass(5 * SECOND);
+    let early = ["link", "price"].map(|key| site.watch(3, key));
+
+    site.0.isolate(&[3]);
+    site.0.pass(15 * SECOND);
+    let late = ["link", "price"].map(|key| site.watch(3, key));
+
+    let failures = [early, late].map(|watches| watches.map(|watch| watch.failure()));
+    assert_eq!(failures, [[Some(Refusal::Overloaded), None]; 2]);
 }

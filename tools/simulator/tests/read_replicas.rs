@@ -4,18 +4,22 @@
 
 use chinwag_harness::blocking::{SharedCluster, Traffic, first_update};
 use chinwag_node::{
+    protocol::ErasedQuery,
     replica::{
         HostConfig, PROBE_MEMBERS_INTERVAL, READ_REPLICA_POLL_HELD_FOR, RECENT_BYTES_MAX,
         SOURCE_TIMEOUT,
     },
     transport::Clock,
-    wire::Packet,
+    wire::{
+        NotificationKind::{Connected, Isolated, Started},
+        Packet, Since,
+    },
 };
 use chinwag_proto::{causal::ReplicaId, service::Service};
 use chinwag_service::demos::Counter;
 use chinwag_simulator::machine::Node;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
-use std::{cell::RefCell, rc::Rc, time::Duration};
+use std::{cell::RefCell, iter::from_fn, rc::Rc, task::Waker, time::Duration};
 
 const MEMBERS: [u16; 3] = [0, 1, 2];
 
@@ -337,4 +341,20 @@ fn read_replicas_stay_causal_and_converge_under_random_faults() {
             site.wait_for(read_replica, site.value(0));
         }
     }
+}
+
+#[test]
+fn subscriber_learns_that_the_source_is_isolated() {
+    let site = Site::new(keeping::<RECENT_BYTES_MAX>);
+    let subscriptions = site.cluster.host(READ_REPLICA).subscriptions(Waker::noop().clone());
+    let mut watch = subscriptions.subscribe(ErasedQuery::new::<Counter>(()), Since::Now).unwrap();
+    let mut kinds_after = |cut_off: &[u16]| {
+        site.cluster.isolate(cut_off);
+        site.cluster.pass(15 * SECOND);
+        from_fn(|| watch.try_next()).map(|next| next.kind).collect::<Vec<_>>()
+    };
+
+    let kinds = [&[][..], &[0, READ_REPLICA], &[]].map(&mut kinds_after);
+
+    assert_eq!(kinds, [[Started], [Isolated], [Connected]]);
 }

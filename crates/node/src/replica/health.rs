@@ -183,7 +183,7 @@ impl Host {
     /// Returns whether this replica is cut off: a member from a quorum, or a read replica from all members.
     pub(super) fn is_isolated(&self) -> bool {
         if let Role::ReadReplica(read_replica) = &self.role {
-            return read_replica.following.is_lost();
+            return read_replica.following.is_isolated();
         }
         2 * self.answering_members() <= self.cx.machine.node().membership.members().count()
     }

@@ -101,9 +101,10 @@ impl Role {
         &mut self,
         cx: &mut HostParts,
         installer: &mut SnapshotInstaller,
+        is_isolated: bool,
     ) -> Result<(), HostError> {
         match self {
-            Self::Member(member) => member.read_replicas.answer(cx),
+            Self::Member(member) => member.read_replicas.answer(cx, is_isolated),
             Self::ReadReplica(read_replica) => {
                 read_replica.following.send_requests(cx, installer);
                 read_replica.following.report_lost(cx, installer);

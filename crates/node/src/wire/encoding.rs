@@ -10,7 +10,7 @@ use crate::{
     },
     wire::{
         Codec, DecodeError, Direction, EncodeError, Flow, Header, InstanceId, MESSAGE_BYTES_MAX,
-        Packet, Reader, Writer,
+        Origins, Packet, ReadReplicaAnswer, Reader, Writer,
         fields::record_bytes,
         limits::check_length,
         outline::{self, Outline},
@@ -97,6 +97,26 @@ impl Codec {
         let header =
             Header { value_ts: Some(value_ts.clone()), ..self.header(sender, Kind::ToClient) };
         encode_with(&header, &Packet::Message(reply.clone()))
+    }
+
+    /// Encodes the answer of a member to a read replica. See [`Header::is_from_isolated_member`].
+    pub(crate) fn encode_for_read_replica(
+        &self,
+        sender: ReplicaId,
+        answer: ReadReplicaAnswer,
+        is_isolated: bool,
+    ) -> Result<Vec<u8>, EncodeError> {
+        let flow = is_isolated.then(|| Flow {
+            number: 0,
+            seen: 0,
+            replica_ts: answer.member.replica_ts.clone(),
+            wanted: Origins::default(),
+            sync_ms: 0,
+        });
+
+        let packet = Packet::ReadReplicaAnswer(answer.into());
+        let header = self.header(Sender::Replica(sender), payload::kind(&packet));
+        encode_with(&Header { flow, ..header }, &packet)
     }
 
     /// Encodes a packet for a peer. `flow` is called only if this kind of packet carries flow control fields.

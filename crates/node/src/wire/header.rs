@@ -65,6 +65,12 @@ impl Header {
         }
     }
 
+    /// Returns whether the answer to a read replica comes from a member without contact to a quorum. Only
+    /// such an answer has flow control fields, because the wire format has no field of its own for this.
+    pub(crate) fn is_from_isolated_member(&self) -> bool {
+        self.flow.is_some()
+    }
+
     /// Returns the timeline, epoch and generation in which the sender claims to be a member.
     pub fn member_epoch(&self) -> MemberEpoch {
         MemberEpoch { timeline: self.timeline, epoch: self.epoch, generation: self.generation }

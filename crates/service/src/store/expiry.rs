@@ -7,7 +7,7 @@ use super::{
     counters::AdditionName,
 };
 use crate::crdt::{Expiry, Place};
-use chinwag_proto::service::{AppliedUpdate, Recent};
+use chinwag_proto::service::{AppliedUpdate, Recent, Service};
 use serde::{Deserialize, Serialize};
 
 /// Identifies something that has expired under a key: its value, or one addition, element or field.
@@ -68,8 +68,11 @@ impl Store {
             StoreQuery::Keys(page) | StoreQuery::Entries(page) | StoreQuery::Scan(page) => {
                 in_page(page)
             }
+            // A subscriber has all pages, which are too many to search. So try the most overdue values too.
             StoreQuery::Changes(prefix) => {
+                let is_read = |op: StoreOp| Self::concerns(&op, query) == Some(true);
                 in_page(&Page { prefix: prefix.clone(), ..Page::default() })
+                    || self.next_expiry(Recent::all(now_ms)).is_some_and(is_read)
             }
         }
     }

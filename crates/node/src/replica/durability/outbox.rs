@@ -103,15 +103,9 @@ impl Outbox {
 
     /// Queues a packet for an explicit address.
     pub fn queue_addressed(&mut self, to: Address, packet: &Packet) {
-        if let Some(bytes) = self.encode(packet, self.codec.service.version) {
+        if let Ok(bytes) = self.codec.encode(Sender::Replica(self.me), packet) {
             self.queue_bytes(to, payload::name(packet), bytes);
         }
-    }
-
-    /// Encodes a packet for receivers with this version of the service. Returns `None` if it cannot be
-    /// encoded.
-    pub fn encode(&self, packet: &Packet, version: u32) -> Option<Vec<u8>> {
-        self.codec.for_service_version(version).encode(Sender::Replica(self.me), packet).ok()
     }
 
     /// Queues an encoded message of this kind for an explicit address.

@@ -58,6 +58,8 @@ pub(in crate::replica) struct Following {
     /// The records of the source according to its last answer, and the time of that answer.
     target: Timestamp,
     answered_at: Duration,
+    /// Whether the source had no contact with a quorum at its last answer.
+    is_source_isolated: bool,
     /// The value of `target` after the first answer, or `None` before that.
     first_target: Option<Timestamp>,
     /// Since when all answers have come from other timelines.
@@ -110,6 +112,7 @@ impl Following {
             probe_at: now,
             target: membership.zero(),
             answered_at: now,
+            is_source_isolated: false,
             first_target: None,
             other_timeline_since: None,
             expects_progress: false,
@@ -234,6 +237,11 @@ impl Following {
     /// Returns whether no member answers, as of the last call of [`Following::report_lost`].
     pub fn is_lost(&self) -> bool {
         self.reported_lost.is_some()
+    }
+
+    /// Returns whether the read replica may miss updates, because it or its source is cut off.
+    pub fn is_isolated(&self) -> bool {
+        self.is_lost() || self.is_source_isolated
     }
 
     /// Compares this read replica's records with those that its first source had. A later source may have
@@ -367,6 +375,7 @@ impl Following {
         }
 
         self.answered_at = now;
+        self.is_source_isolated = envelope.header.is_from_isolated_member();
         self.target = answer.member.replica_ts.clone();
         self.first_target.get_or_insert_with(|| self.target.clone());
 

@@ -9,7 +9,7 @@ use crate::{
     protocol::{Change, RecentRecords},
     replica::{DropReason, HostConfig, HostParts, authorization, state_machine::StateMachine},
     transport::{Address, SenderKey},
-    wire::{Pace, Packet, ReadReplicaAnswer, ReadReplicaPoll},
+    wire::{Pace, ReadReplicaAnswer, ReadReplicaPoll},
 };
 use chinwag_proto::membership::ReadReplicaProgress;
 use std::{
@@ -125,8 +125,8 @@ impl ReadReplicas {
         recent.map(|(address, _)| *address).collect()
     }
 
-    /// Queues the answers that are due.
-    pub fn answer(&mut self, cx: &mut HostParts) {
+    /// Queues the answers that are due. They tell whether this member `is_isolated`.
+    pub fn answer(&mut self, cx: &mut HostParts, is_isolated: bool) {
         let now = cx.now;
         // A removed member may lack records that the others have discarded, so its reply must not convince a
         // joining replica that it has caught up.
@@ -154,11 +154,11 @@ impl ReadReplicas {
         {
             let request = (poll, version);
             if encoded.iter().all(|(answered, _)| *answered != request) {
-                let answer =
-                    Packet::ReadReplicaAnswer(answer_to(&request.0, recent, &cx.machine).into());
-                encoded.extend(
-                    cx.outbox.encode(&answer, version).map(|bytes| (request.clone(), bytes)),
-                );
+                let answer = answer_to(&request.0, recent, &cx.machine);
+                let codec = cx.outbox.codec().for_service_version(version);
+                let bytes =
+                    codec.encode_for_read_replica(cx.machine.node().id, answer, is_isolated);
+                encoded.extend(bytes.ok().map(|bytes| (request.clone(), bytes)));
             }
 
             if let Some((_, bytes)) = encoded.iter().find(|(answered, _)| *answered == request) {

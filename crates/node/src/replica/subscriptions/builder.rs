@@ -151,6 +151,12 @@ impl<'a> NotificationBuilder<'a> {
             Cursor::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
                 return Due::Wait;
             }
+            // While the replica has contact, a subscriber that has its answer will soon hear of the removal.
+            _ if (matches!(from, Cursor::Session(_)) || self.shared.is_isolated())
+                && self.reads_overdue(query) =>
+            {
+                return Due::Failed(Refusal::Overloaded);
+            }
             Cursor::Session(_) => {
                 return self.notify_current_state(NotificationKind::Started, query);
             }
@@ -222,6 +228,13 @@ impl<'a> NotificationBuilder<'a> {
             new_point,
             bytes + answer_bytes,
         )
+    }
+
+    /// Returns whether the answer may have a value that should have expired.
+    fn reads_overdue(&mut self, query: &ErasedQuery) -> bool {
+        let Some(now_ms) = self.shared.overdue_ms() else { return false };
+        self.answers += 1;
+        self.value.reads_overdue(query, now_ms)
     }
 
     /// Returns a notification that only advances the subscriber's cursor.

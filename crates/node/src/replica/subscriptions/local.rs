@@ -23,7 +23,7 @@ use std::{
     future::poll_fn,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError, Weak,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     task::{Context, Poll, Waker},
     time::Duration,
@@ -78,6 +78,8 @@ pub(super) struct SharedState {
     departed: AtomicUsize,
     /// Whether the replica lacks contact with a quorum.
     is_isolated: AtomicBool,
+    /// A time by which the replica has overdue values that it should have removed, or zero.
+    overdue_ms: AtomicU64,
 }
 
 /// Owns the notifications to which mailboxes refer, so that a slow subscriber holds no memory.
@@ -107,6 +109,7 @@ impl SharedState {
             count: AtomicUsize::new(0),
             departed: AtomicUsize::new(0),
             is_isolated: AtomicBool::new(false),
+            overdue_ms: AtomicU64::new(0),
         }
     }
 
@@ -118,6 +121,14 @@ impl SharedState {
     /// must wake all mailboxes.
     pub fn set_isolated(&self, is_isolated: bool) -> bool {
         self.is_isolated.swap(is_isolated, Ordering::Relaxed) != is_isolated
+    }
+
+    pub fn overdue_ms(&self) -> Option<u64> {
+        Some(self.overdue_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0)
+    }
+
+    pub fn set_overdue_ms(&self, overdue_ms: Option<u64>) {
+        self.overdue_ms.store(overdue_ms.unwrap_or(0), Ordering::Relaxed);
     }
 
     /// Refreshes the [`Issuer`], against which session tokens and cursors are validated.
@@ -248,7 +259,8 @@ impl Subscription {
     }
 
     /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
-    /// of the service on its query, or [`Refusal::Restored`] if its session has waited for a lost update.
+    /// of the service on its query, [`Refusal::Restored`] if its session has waited for a lost update, or
+    /// [`Refusal::Overloaded`] if its answer has an expired value that the replica cannot remove.
     pub fn failure(&self) -> Option<Refusal> {
         self.mailbox.lock().failure
     }

@@ -60,6 +60,9 @@ const FEED_KEPT_FOR: Duration = Duration::from_secs(300);
 /// advances only with a progress notification.
 const FEED_UPDATES_MIN: u64 = 4 * PROGRESS_INTERVAL_MIN;
 
+/// How often an isolated replica with overdue values looks for the subscribers that have them.
+const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The subscribers of a replica.
 pub(super) struct Subscribers {
     feed: Feed,
@@ -96,6 +99,7 @@ pub(super) struct Subscribers {
     /// The value timestamp and the list of gaps from [`Subscribers::on_gap`], until they are passed to the
     /// feed.
     after_gap: Option<(Timestamp, Vec<Gap>)>,
+    check_overdue_at: Duration,
 }
 
 type GroupId = u64;
@@ -145,6 +149,7 @@ impl Subscribers {
             panics: Vec::new(),
             has_backlog: false,
             after_gap: None,
+            check_overdue_at: Duration::ZERO,
         }
     }
 
@@ -196,6 +201,17 @@ impl Subscribers {
             }
             true
         });
+    }
+
+    /// Sets the time by which the replica has overdue values that it should have removed, if it has any.
+    pub fn set_overdue(&mut self, now: Duration, overdue_ms: Option<u64>) {
+        self.shared.set_overdue_ms(overdue_ms);
+
+        // No update tells a group that its answer has expired. A poll is checked whenever it is renewed.
+        if overdue_ms.is_some() && self.shared.is_isolated() && now >= self.check_overdue_at {
+            self.check_overdue_at = now + OVERDUE_CHECK_INTERVAL;
+            self.groups.wake_all(self.feed.reached());
+        }
     }
 
     /// Takes the records that a protocol handler has *processed*: either applied, or skipped as duplicates.
