@@ -21,6 +21,8 @@ pub mod dynamic;
 #[cfg(feature = "dynamic")]
 pub mod schema;
 pub mod store;
+#[doc(hidden)]
+pub mod text;
 
 /// The exported macros name the types of the protocol by this path.
 #[doc(hidden)]

@@ -32,6 +32,7 @@ use chinwag_proto::{
     causal::ReplicaId,
     membership::{ADDRESS_BYTES_MAX, Configuration, Membership, Setting, Settings},
 };
+use chinwag_service::text;
 use serde::{Deserialize, Serialize};
 use std::{
     collections::BTreeSet,
@@ -227,7 +228,7 @@ impl Config {
         let path = path.as_ref();
         let error = |problem| ConfigError { path: path.into(), key: String::new(), problem };
         let text = reject_directory(path)
-            .and_then(|()| fs::read_to_string(path))
+            .and_then(|()| text::read(fs::File::open(path)?))
             .map_err(|e| error(format!("cannot be read: {e}. Name another with --config")))?;
         let mut config = Self::parse(path, &text)?;
 

@@ -33,10 +33,10 @@ impl FromStr for Origin {
         });
 
         if !is_valid {
-            return Err(format!(
-                "{text:?} is not an origin: use the form `https://app.example` or `http://localhost:3000`, \
-                 in lower case, without a path, a wildcard or the default port"
-            ));
+            // This has no quotation marks, because `toml_reader.rs` would take the rest for a secret.
+            let reason = "not an origin: use the form https://app.example or http://localhost:3000, in lower \
+                          case, without a final slash, a path, a wildcard or the default port";
+            return Err(reason.into());
         }
         Ok(Self(text.into()))
     }

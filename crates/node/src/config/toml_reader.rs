@@ -50,7 +50,8 @@ fn redact(message: &str, may_show: impl Fn(&str) -> bool) -> String {
     if is_typo || kind == "missing field " {
         return message.into();
     }
-    format!("{}{expected}", kind.trim_end())
+    let kind = if kind.trim().is_empty() { "invalid value" } else { kind.trim_end() };
+    format!("{kind}{expected}")
 }
 
 /// Returns the path of a file with secrets, for an error. Hides a path that does not exist and looks like a

@@ -53,7 +53,7 @@ pub struct SessionFile {
 }
 
 impl SessionFile {
-    /// Opens the session, or starts one if there is no such file.
+    /// Opens the session, or starts one if the file is missing or empty.
     ///
     /// Also returns the session's token, which you pass to the client's `merge_token`.
     pub fn open(path: &Path, codec: Codec) -> Result<(Self, SessionToken), SessionFileError> {
@@ -61,12 +61,14 @@ impl SessionFile {
         lock_path.push(".lock");
         let lock = lock(Path::new(&lock_path))?;
 
-        let token = match fs::read_to_string(path) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                SessionToken::from_claims(codec.cluster, &[Claim::new(&codec.membership.zero())])
-            }
-            Err(error) => return Err(SessionFileError::Io(error)),
-            Ok(text) => parse_token(&text, codec)?,
+        let text = match fs::File::open(path).and_then(chinwag_service::text::read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.map_err(SessionFileError::Io)?,
+        };
+        let token = if text.trim().is_empty() {
+            SessionToken::from_claims(codec.cluster, &[Claim::new(&codec.membership.zero())])
+        } else {
+            parse_token(&text, codec)?
         };
 
         let session = Self { path: path.into(), _lock: lock };

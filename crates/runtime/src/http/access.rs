@@ -1,7 +1,7 @@
 //! Authentication and authorisation. A client needs an access token, or, if the server has no tokens, must
 //! run on the same machine. `credentials.rs` reloads the token file.
 
-use crate::http::problem::Problem;
+use crate::{http::problem::Problem, telemetry::pages::INVALID_TOKENS};
 use axum::{
     extract::FromRequestParts,
     http::{
@@ -15,6 +15,7 @@ use chinwag_node::{
     protocol::{ErasedOp, ErasedService},
 };
 use chinwag_proto::service::{Keys, Service};
+use chinwag_service::text;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 use std::{collections::BTreeMap, fmt, fs, io, net::IpAddr, path::Path, sync::Arc};
@@ -23,11 +24,16 @@ use std::{collections::BTreeMap, fmt, fs, io, net::IpAddr, path::Path, sync::Arc
 pub const TOKEN_LENGTH_MIN: usize = 16;
 
 /// The access tokens that a server accepts, each with its rights.
-pub struct Tokens(BTreeMap<Secret, Arc<Token>>);
+pub struct Tokens {
+    by_secret: BTreeMap<Secret, Arc<Token>>,
+    /// Whether the file could not be read again. No token is accepted then.
+    is_invalid: bool,
+}
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct TokenFile {
+    #[serde(default)]
     tokens: Vec<Arc<Token>>,
 }
 
@@ -66,6 +72,11 @@ impl TryFrom<String> for Secret {
                 "the token has fewer than {TOKEN_LENGTH_MIN} characters. {remedy}"
             ));
         }
+        if token.trim() != token || !token.bytes().all(|byte| matches!(byte, b' '..=b'~')) {
+            let reason = "no header can carry this token. Use only visible ASCII characters, and no space \
+                          at its ends";
+            return Err(reason.into());
+        }
         Ok(Self::from_token(&token))
     }
 }
@@ -95,18 +106,30 @@ impl Tokens {
             )
         };
         reject_directory(path).map_err(|error| problem(error.to_string()))?;
-        let text = fs::read_to_string(path).map_err(|error| problem(error.to_string()))?;
+        let text = fs::File::open(path)
+            .and_then(text::read)
+            .map_err(|error| problem(error.to_string()))?;
         Self::parse(&text).map_err(problem)
+    }
+
+    /// Returns the stand-in for a file that could not be read again. The old tokens must not stay valid,
+    /// because the operator may have meant to withdraw one.
+    pub(super) fn invalid() -> Self {
+        Self { by_secret: BTreeMap::new(), is_invalid: true }
+    }
+
+    pub(super) fn is_invalid(&self) -> bool {
+        self.is_invalid
     }
 
     /// Returns whether the token of an earlier request is still valid.
     pub fn contains(&self, rights: &Rights) -> bool {
-        rights.token.as_ref().is_some_and(|earlier| self.0.contains_key(&earlier.token))
+        rights.token.as_ref().is_some_and(|earlier| self.by_secret.contains_key(&earlier.token))
     }
 
     /// Returns whether the token of an earlier request is still valid for reading this prefix.
     pub fn may_still_read(&self, rights: &Rights, prefix: &str) -> bool {
-        let token = rights.token.as_ref().and_then(|earlier| self.0.get(&earlier.token));
+        let token = rights.token.as_ref().and_then(|earlier| self.by_secret.get(&earlier.token));
         token.is_some_and(|token| check_prefix(&token.read, prefix, "read").is_ok())
     }
 
@@ -119,11 +142,20 @@ impl Tokens {
                 return Err(format!("entry {number} repeats an earlier token; give each its own"));
             }
         }
-        Ok(Self(tokens))
+        Ok(Self { by_secret: tokens, is_invalid: false })
     }
 
     /// Looks up the bearer token in the `Authorization` header.
     fn find(&self, headers: &HeaderMap) -> Result<Arc<Token>, Problem> {
+        // With this code, clients try their other servers. The mistake itself is not for strangers.
+        if self.is_invalid {
+            return Err(Problem::new(
+                StatusCode::SERVICE_UNAVAILABLE,
+                "no_cluster",
+                INVALID_TOKENS,
+            ));
+        }
+
         let refused = |reason| Err(Problem::new(StatusCode::UNAUTHORIZED, "unauthorized", reason));
         let value = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok());
         let parts = value.and_then(|value| value.split_once(' '));
@@ -132,7 +164,7 @@ impl Tokens {
             return refused("send a token in the header `Authorization: Bearer TOKEN`");
         };
 
-        let Some(token) = self.0.get(&Secret::from_token(given)) else {
+        let Some(token) = self.by_secret.get(&Secret::from_token(given.trim_start())) else {
             return refused("the server does not know this token");
         };
         Ok(Arc::clone(token))
@@ -209,7 +241,10 @@ fn check_prefix(allowed: &[String], wanted: &str, verb: &str) -> Result<(), Prob
     }
 
     let what = if wanted.is_empty() { "everything".into() } else { format!("{wanted:?}") };
-    let reason = format!("this token has no right to {verb} {what}");
+    let mut reason = format!("this token has no right to {verb} {what}");
+    if allowed.iter().any(|prefix| prefix.ends_with('*')) {
+        reason += ". In the token file, `*` is no wildcard: end the prefix before it";
+    }
     Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", reason))
 }
 

@@ -3,13 +3,14 @@
 
 use crate::{
     http::access::{Rights, Tokens},
-    telemetry::pages::Pages,
+    telemetry::pages::{INVALID_KEYS, INVALID_TOKENS, Pages},
     tls::KeyFile,
 };
 use chinwag_node::config::{Origin, reject_directory, secret_file_name};
 use chinwag_node::transport::KeyRole;
+use chinwag_service::text;
 use std::{
-    io,
+    fs, io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -20,15 +21,12 @@ use tokio::sync::watch;
 use tokio_rustls::{
     TlsAcceptor,
     rustls::{
-        ServerConfig,
+        self, ServerConfig,
         crypto::ring,
-        pki_types::{
-            CertificateDer, PrivateKeyDer,
-            pem::{self, PemObject},
-        },
+        pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     },
 };
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 /// The settings of the API.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +46,7 @@ pub struct Settings {
     pub reload: Arc<AtomicBool>,
 }
 
-/// The last valid content of each file with credentials.
+/// The content of the files with credentials.
 pub struct Credentials {
     settings: Settings,
     tokens: watch::Sender<Option<Arc<Tokens>>>,
@@ -66,8 +64,8 @@ impl Credentials {
         Ok(Self { settings: settings.clone(), tokens, tls, keys, reloaded: Arc::default() })
     }
 
-    /// Reloads the files if [`Settings::reload`] is set. If one is invalid, its old content stays in use, and
-    /// the others are still reloaded.
+    /// Reloads the files if [`Settings::reload`] is set. A mistake in one does not keep the others from being
+    /// reloaded.
     pub fn reload_if_asked(&self) {
         if !self.settings.reload.swap(false, Ordering::Relaxed) {
             return;
@@ -78,14 +76,32 @@ impl Credentials {
         let tls = read_tls(&self.settings).map(|new| drop(self.tls.send_replace(new)));
         let tokens = read_tokens(&self.settings).map(|new| drop(self.tokens.send_replace(new)));
 
+        if let Err(error) = &tokens {
+            self.tokens.send_replace(Some(Arc::new(Tokens::invalid())));
+            error!(
+                "the HTTP API accepts no token until you correct this, and reload again: {error}"
+            );
+        }
+        if let Some(pages) = &self.settings.pages {
+            pages.health.has_invalid_tokens.store(tokens.is_err(), Ordering::Relaxed);
+        }
+
         if keys.is_ok() && tls.is_ok() && tokens.is_ok() {
             info!("the HTTP API has read its credentials again");
         }
-        for (name, result) in [("key ring", keys), ("certificate", tls), ("tokens", tokens)] {
+        for (name, result) in [("key ring", keys), ("certificate", tls)] {
             if let Err(error) = result {
-                warn!("the HTTP API keeps its old {name}: {error}");
+                error!("the HTTP API keeps its old {name}: {error}");
             }
         }
+    }
+
+    /// Returns why the server is not ready, if the last reload has found a mistake in its tokens or keys.
+    pub fn problem(&self) -> Option<&'static str> {
+        if self.tokens().is_some_and(|tokens| tokens.is_invalid()) {
+            return Some(INVALID_TOKENS);
+        }
+        self.keys.as_ref().is_some_and(KeyFile::is_invalid).then_some(INVALID_KEYS)
     }
 
     pub fn reloaded(&self) -> Arc<AtomicBool> {
@@ -171,33 +187,43 @@ fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.into())
 }
 
+/// Reads a PEM file. Each line is decoded by itself, because a chain is often several files in a row, and a
+/// comment in another encoding does no harm.
+fn read_pem(path: &Path) -> io::Result<String> {
+    let bytes = reject_directory(path).and_then(|()| fs::read(path));
+    let bytes = bytes.map_err(|error| invalid(format!("{}: {error}", secret_file_name(path))))?;
+    let lines = bytes.split_inclusive(|byte| *byte == b'\n');
+    Ok(lines.filter_map(|line| text::decode(line).ok()).collect())
+}
+
 #[expect(deprecated, reason = "the other provider needs more tools than a compiler for C")]
 fn tls_acceptor(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
-    let unreadable = |path: &Path, error: pem::Error| {
-        let reason = match error {
-            pem::Error::Io(_) | pem::Error::NoItemsFound => error.to_string(),
-            // The other errors quote a line, which can be the complete key.
-            _ => "the file is not in the PEM format".into(),
-        };
-        invalid(format!("{}: {reason}", secret_file_name(path)))
+    // The errors of the parser are not shown, because they quote a line, which can be the complete key.
+    let lacks = |path: &Path, what: &str| {
+        let name = secret_file_name(path);
+        invalid(format!("{name}: the file has no {what} in the PEM format, as text in UTF-8"))
     };
 
-    for path in [certificate, key] {
-        reject_directory(path).map_err(|error| unreadable(path, pem::Error::Io(error)))?;
-    }
-
-    let chain = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
-    let chain: Vec<_> = chain.map_err(|error| unreadable(certificate, error))?;
-    if chain.is_empty() {
-        return Err(invalid(format!("{}: the file has no PEM certificate", certificate.display())));
-    }
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| unreadable(key, error))?;
+    let chain: Result<Vec<_>, _> =
+        CertificateDer::pem_slice_iter(read_pem(certificate)?.as_bytes()).collect();
+    let chain = chain.ok().filter(|chain| !chain.is_empty());
+    let chain = chain.ok_or_else(|| lacks(certificate, "certificate"))?;
+    let private = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes())
+        .map_err(|_| lacks(key, "unencrypted private key"))?;
 
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, private));
     let config = config.map_err(|error| {
-        invalid(format!("{} and {}: {error}", certificate.display(), key.display()))
+        let reason = match error {
+            rustls::Error::InconsistentKeys(_) => "the key does not belong to the first certificate",
+            rustls::Error::InvalidCertificate(_) => {
+                "the certificate is damaged, or older than X.509 version 3. Issue one with a `subjectAltName`"
+            }
+            _ => "the key is not supported. Use ECDSA with P-256 or P-384, Ed25519, or RSA with 2,048 to \
+                  4,096 bits",
+        };
+        invalid(format!("{} and {}: {reason}", certificate.display(), key.display()))
     })?;
     Ok(Arc::new(config).into())
 }

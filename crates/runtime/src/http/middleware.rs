@@ -4,11 +4,13 @@
 use crate::http::{
     access::Rights,
     connections::Connection,
+    cookies::Cookies,
     listener::HttpService,
     local_replica::SLOW,
     problem::{ErrorCode, Problem, is_debug_enabled},
     quota::Permit,
-    readiness, session_tokens,
+    readiness,
+    session_tokens::SESSION,
     sessions::{Api, Sessions},
     store, strict,
     versions::{self, SERVICE_VERSION},
@@ -19,7 +21,7 @@ use axum::{
     extract::{ConnectInfo, Request, State},
     http::{
         HeaderName, HeaderValue, Method, StatusCode,
-        header::{CONTENT_TYPE, ETAG, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS},
+        header::{CACHE_CONTROL, CONTENT_TYPE, ETAG, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS},
     },
     middleware::{Next, from_fn_with_state},
     response::{IntoResponse, Response},
@@ -95,24 +97,33 @@ pub fn wrap(routes: Router, api: &Arc<Sessions>) -> HttpService {
     HttpService::new(service)
 }
 
-/// Adds the headers of all responses, deletes the cookies of a session that cannot continue (status 410), and
-/// records the metrics.
+/// Adds the headers and the cookies of all responses, and records the metrics.
 async fn finish_response(State(api): Api, request: Request, next: Next) -> Response {
     let began = Instant::now();
     let (method, route) = labels(&request);
-    // Our certificate implies TLS only on our own listener, not in a program that has mounted the router.
-    let is_own_listener = request.extensions().get::<Arc<Connection>>().is_some();
-    let is_secure = (is_own_listener && api.credentials().tls().is_some())
-        || session_tokens::was_encrypted(&request);
-    let cookies = session_tokens::cookies_in_use(request.headers());
+    let cookies = (!request.headers().contains_key(SESSION)).then(|| {
+        // Our certificate implies TLS only on our own listener, not in a program that has mounted the router.
+        let is_own_listener = request.extensions().get::<Arc<Connection>>().is_some();
+        let has_tls = is_own_listener && api.credentials().tls().is_some();
+        Cookies::from_request(&request, api.cluster(), has_tls)
+    });
 
     let mut response = next.run(request).await;
 
-    if response.status() == StatusCode::GONE {
-        session_tokens::delete_cookies(response.headers_mut(), &cookies, api.cluster());
-    }
+    let status = response.status();
     let is_hanging = response.extensions().get::<Hanging>().is_some();
     let headers = response.headers_mut();
+    if let Some(cookies) = cookies {
+        match headers.get(SESSION).cloned() {
+            Some(token) => cookies.replace(headers, token.to_str().expect("a token is plain text")),
+            None if status == StatusCode::GONE => cookies.delete(headers),
+            None => {}
+        }
+    }
+
+    // A response depends on the session, the rights and the data of that moment. Even a browser must not keep
+    // it: Chromium would answer from a status 410 for ever.
+    headers.entry(CACHE_CONTROL).or_insert(HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     // Clients take the version for a sign of life, which a proxy's error page lacks too.
     if !is_hanging {
@@ -121,11 +132,8 @@ async fn finish_response(State(api): Api, request: Request, next: Next) -> Respo
     if api.local_replica().is_slow() {
         headers.insert(SLOW, HeaderValue::from_static("true"));
     }
-    if is_secure {
-        session_tokens::secure_cookies(headers);
-    }
 
-    api.metrics().record(method, route, response.status().as_u16(), began.elapsed());
+    api.metrics().record(method, route, status.as_u16(), began.elapsed());
     response
 }
 
@@ -143,14 +151,7 @@ fn cors(origins: &[Origin]) -> Option<CorsLayer> {
         .allow_methods([Method::GET, Method::HEAD, Method::POST, Method::PUT, Method::DELETE])
         // Allow all headers, so that the route can refuse a wrong one with an error that the page can read.
         .allow_headers(AllowHeaders::mirror_request())
-        .expose_headers([
-            session_tokens::SESSION,
-            SERVICE_VERSION,
-            context,
-            ETAG,
-            RETRY_AFTER,
-            SLOW,
-        ])
+        .expose_headers([SESSION, SERVICE_VERSION, context, ETAG, RETRY_AFTER, SLOW])
         .max_age(PREFLIGHT_MAX_AGE);
     Some(layer)
 }

@@ -23,6 +23,7 @@ mod access;
 mod api;
 mod bodies;
 mod connections;
+mod cookies;
 mod credentials;
 mod data_page;
 mod description;

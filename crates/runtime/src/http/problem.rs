@@ -3,8 +3,8 @@
 use crate::http::strict::DESCRIPTION;
 use axum::{
     http::{
-        StatusCode,
-        header::{CONTENT_TYPE, RETRY_AFTER},
+        HeaderValue, StatusCode,
+        header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE},
     },
     response::{IntoResponse, Response},
 };
@@ -199,6 +199,9 @@ impl IntoResponse for Problem {
         let mut response = (status, [(CONTENT_TYPE, "application/json")], text).into_response();
         if self.code == "overloaded" {
             response.headers_mut().insert(RETRY_AFTER, RETRY_AFTER_S.into());
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
         }
         // An extension costs an allocation, so it is added only if the log can use it.
         if is_debug_enabled() {

@@ -34,11 +34,13 @@ pub const PATH: &str = "/readyz";
 /// Returns the route for `/readyz`. With `pages`, it reports the readiness of the local replica. Without
 /// them, it reports whether the gateway reaches any replica.
 pub fn route(sessions: Arc<Sessions>, pages: Option<Pages>) -> Router {
+    let api = Arc::clone(&sessions);
     let probe = Arc::new(Mutex::new(Probe { sessions, connection: None, last: None }));
     let respond = move || async move {
-        with_headers(match pages {
-            Some(pages) => replica_readiness(&pages),
-            None => gateway_readiness(probe).await,
+        with_headers(match (api.credentials().problem(), pages) {
+            (Some(problem), _) => Response::text(503, problem),
+            (None, Some(pages)) => replica_readiness(&pages),
+            (None, None) => gateway_readiness(probe).await,
         })
     };
     Router::new().route(PATH, get(respond))

@@ -452,7 +452,7 @@ impl Session {
             None => Ok(self),
             Some(Preparation::SharedCatchUp(order)) => self.share_catch_up(order).await,
             Some(Preparation::OwnCatchUp(order)) => {
-                let context = self.catch_up(Some(order), Scope::Site).await?;
+                let context = self.catch_up(order, Scope::Site).await?;
                 self.adopt_catch_up(&context);
                 Ok(self)
             }

@@ -10,7 +10,10 @@ use axum::{
     extract::Request,
     http::{
         HeaderMap, Method, StatusCode,
-        header::{CONTENT_ENCODING, CONTENT_TYPE, IF_MATCH, IF_NONE_MATCH},
+        header::{
+            CONTENT_ENCODING, CONTENT_TYPE, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
+            RANGE,
+        },
     },
     middleware::Next,
     response::Response,
@@ -79,6 +82,12 @@ pub async fn check(request: &mut Request) -> Result<(), Problem> {
 
     let query = request.uri().query().unwrap_or_default();
     accepted.check_parameters(query).map_err(Problem::invalid)?;
+    // RFC 9110 lets a server ignore these on a read. Browsers send them for media, and caches add them.
+    if method == "GET" {
+        for name in [RANGE, IF_RANGE, IF_MODIFIED_SINCE] {
+            request.headers_mut().remove(name);
+        }
+    }
     accepted.check_headers(request.headers()).map_err(Problem::invalid)?;
 
     if accepted.has_body {

@@ -56,11 +56,8 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(40);
 const QUERY_COPIES: usize = 4;
 
 /// The headers of the response. Without the last one, nginx holds the events back.
-const HEADERS: [(&str, &str); 3] = [
-    ("content-type", "text/event-stream"),
-    ("cache-control", "no-cache"),
-    ("x-accel-buffering", "no"),
-];
+const HEADERS: [(&str, &str); 2] =
+    [("content-type", "text/event-stream"), ("x-accel-buffering", "no")];
 
 /// The header in which a browser repeats the cursor of the last event, when it connects again.
 const LAST_EVENT_ID: &str = "last-event-id";

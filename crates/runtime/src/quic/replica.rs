@@ -27,7 +27,7 @@ use std::{
     task::Waker,
     time::{Duration, Instant},
 };
-use tracing::{info, warn};
+use tracing::{error, info};
 
 /// The settings of a [`ReplicaTransport`].
 #[derive(Clone, Debug)]
@@ -93,6 +93,12 @@ impl ReplicaTransport {
         Arc::clone(&self.in_process.replica).into()
     }
 
+    /// Returns the key ring, if the replica has one.
+    #[cfg(feature = "http")]
+    pub(crate) fn keys(&self) -> Option<KeyFile> {
+        self.keys.clone()
+    }
+
     /// Reloads the key ring whenever `asked` is set. If a reload fails, the transport logs the reason and
     /// keeps its current keys.
     pub fn reload_when(&mut self, asked: Arc<AtomicBool>) {
@@ -131,7 +137,7 @@ impl ReplicaTransport {
         {
             match keys.reload() {
                 Ok(()) => info!("read the key ring again: {:?}", keys.ring().keys()),
-                Err(error) => warn!("the keys stay as they were: {error}"),
+                Err(error) => error!("the keys stay as they were: {error}"),
             }
         }
     }

@@ -118,6 +118,11 @@ impl HttpServers {
         pages::monitoring_router(&self.pages)
     }
 
+    /// Lets `/readyz` fail while this key ring cannot be reloaded.
+    pub fn report_on(&self, keys: crate::tls::KeyFile) {
+        self.pages.health.keys.get_or_init(|| keys);
+    }
+
     /// Returns the flag that the API sets to forward a reload request. The transport must watch this one,
     /// because the API clears the original flag.
     pub fn reloaded(&self) -> Option<Arc<AtomicBool>> {

@@ -264,6 +264,10 @@ impl ErasedServer {
         #[cfg(feature = "http")]
         let reload = http.reloaded().unwrap_or(reload);
         transport.reload_when(reload);
+        #[cfg(feature = "http")]
+        if let Some(keys) = transport.keys() {
+            http.report_on(keys);
+        }
 
         let id = ReplicaId(config.replica.as_ref().map_or(0, |replica| replica.id));
         let is_joining = config.replica.as_ref().is_some_and(joining::is_joining);

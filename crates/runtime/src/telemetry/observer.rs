@@ -4,6 +4,7 @@ use crate::telemetry::{
     Metrics, WARN_INTERVAL, Warnings,
     live::{self, DescribeValue, GossipCounts, Live},
 };
+use crate::tls::KeyFile;
 use chinwag_node::{
     protocol::{Change, ConsensusMessage, Event, Message, ReplicaState},
     replica::{DropReason, Observer, recorded_by},
@@ -20,7 +21,7 @@ use std::{
     collections::BTreeMap,
     net::SocketAddr,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, OnceLock, PoisonError,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed},
     },
     time::Duration,
@@ -46,6 +47,10 @@ pub struct Health {
     committed_at: AtomicU64,
     lost: Mutex<Vec<LostPeer>>,
     pub(crate) live: Live,
+    /// Whether the HTTP API has found a mistake in its token file at the last reload.
+    pub(crate) has_invalid_tokens: AtomicBool,
+    /// The key ring of the replica, if it has one.
+    pub(crate) keys: OnceLock<KeyFile>,
 }
 
 impl Health {

@@ -4,12 +4,21 @@
 use crate::{
     net::SystemClock,
     telemetry::{Health, METRICS_MEDIA_TYPE, Metrics},
+    tls::KeyFile,
 };
 use chinwag_node::{transport::Clock, wire::Readiness};
-use std::sync::Arc;
+use std::sync::{Arc, atomic::Ordering};
 
 /// The media type of JSON.
 pub const JSON: &str = "application/json";
+
+/// Why a server is not ready after a reload that has found a mistake in its token file.
+pub const INVALID_TOKENS: &str =
+    "the token file has a mistake, so the API accepts no token. The server's log has the reason";
+
+/// Why a server is not ready after a reload that has found a mistake in its key ring.
+pub const INVALID_KEYS: &str =
+    "the key ring has a mistake, so the old keys are in use. The server's log has the reason";
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 
@@ -45,6 +54,12 @@ impl Pages {
             }
             "/healthz" if self.health.is_alive(self.clock.now()) => Response::text(200, "alive"),
             "/healthz" => Response::text(503, "the replica hangs, or has not started"),
+            "/readyz" if self.health.has_invalid_tokens.load(Ordering::Relaxed) => {
+                Response::text(503, INVALID_TOKENS)
+            }
+            "/readyz" if self.health.keys.get().is_some_and(KeyFile::is_invalid) => {
+                Response::text(503, INVALID_KEYS)
+            }
             "/readyz" => match self.health.readiness() {
                 // A replica without contact to a peer stays ready, because it still acknowledges updates.
                 readiness @ Readiness::Ready => {

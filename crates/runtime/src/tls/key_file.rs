@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -23,6 +23,8 @@ struct Shared {
     ring: Mutex<KeyRing>,
     /// Incremented after each change of `ring`, so that a transport notices a reload without taking the lock.
     version: AtomicU64,
+    /// Whether the last reload has failed.
+    is_invalid: AtomicBool,
 }
 
 impl KeyFile {
@@ -40,11 +42,30 @@ impl KeyFile {
     fn new(path: &Path, role: Role, is_reloadable: bool) -> io::Result<Self> {
         let ring = Mutex::new(read(path, role)?);
         let version = AtomicU64::new(0);
-        Ok(Self(Arc::new(Shared { path: path.into(), role, is_reloadable, ring, version })))
+        let is_invalid = AtomicBool::new(false);
+        Ok(Self(Arc::new(Shared {
+            path: path.into(),
+            role,
+            is_reloadable,
+            ring,
+            version,
+            is_invalid,
+        })))
     }
 
     /// Reads the file again for all clones. After an error, they keep their current keys.
     pub fn reload(&self) -> io::Result<()> {
+        let result = self.replace_ring();
+        self.0.is_invalid.store(result.is_err(), Ordering::Relaxed);
+        result
+    }
+
+    /// Returns whether the last reload has failed, so that a key which was to be withdrawn may still work.
+    pub(crate) fn is_invalid(&self) -> bool {
+        self.0.is_invalid.load(Ordering::Relaxed)
+    }
+
+    fn replace_ring(&self) -> io::Result<()> {
         let ring = read(&self.0.path, self.0.role)?;
         // A member registers its key with the cluster only at startup. If the key changed now, removing the
         // member would revoke the wrong one.

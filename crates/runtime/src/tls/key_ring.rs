@@ -210,8 +210,7 @@ impl KeyRing {
             )));
         }
 
-        let mut text = String::new();
-        file.take(FILE_BYTES_MAX).read_to_string(&mut text).map_err(unreadable)?;
+        let text = chinwag_service::text::read(file.take(FILE_BYTES_MAX)).map_err(unreadable)?;
         Self::parse(&text).map_err(invalid)
     }
 

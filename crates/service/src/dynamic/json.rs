@@ -38,6 +38,7 @@ pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result
         return Err("the JSON has too many objects and arrays: divide the request".into());
     }
 
+    let text = crate::text::decode(text).map_err(|error| error.to_string())?.as_bytes();
     let given: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
     let parsed = convert(given.clone())?;
     check_json_fields(text, given, &parsed, |changed| convert(changed).ok())?;

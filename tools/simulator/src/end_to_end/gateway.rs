@@ -163,7 +163,7 @@ impl Gateway {
                 Stage::AwaitingCatchUp { order, arrived: Duration::from_micros(cluster.now) }
             }
             Some(Preparation::OwnCatchUp(order)) => {
-                connection.submit(cluster, Operation::CatchUp(Some(order), Scope::Site));
+                connection.submit(cluster, Operation::CatchUp(order, Scope::Site));
                 Stage::CatchingUpAlone
             }
             Some(Preparation::Context(context)) => {

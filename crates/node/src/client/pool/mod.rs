@@ -143,6 +143,8 @@ pub enum TokenSource {
     None,
     /// The tokens are in cookies, which a browser may change between retries.
     Cookie,
+    /// The tokens are in so many cookies that the browser may have lost one.
+    CrowdedCookies,
     /// The tokens are in a header, which is the same in every retry.
     Header,
     /// The session has merged the tokens, but its update cannot be sent with them, and needs a new one.
@@ -154,7 +156,9 @@ impl TokenSource {
     pub fn into_unsuitable(self) -> Self {
         match self {
             Self::None => Self::None,
-            Self::Cookie | Self::Header | Self::Unsuitable => Self::Unsuitable,
+            Self::Cookie | Self::CrowdedCookies | Self::Header | Self::Unsuitable => {
+                Self::Unsuitable
+            }
         }
     }
 }
@@ -192,7 +196,7 @@ pub enum Preparation {
     /// of this order, or a query for `None`.
     SharedCatchUp(Option<Order>),
     /// [`Operation::CatchUp`] with the site, for a session with tokens. No other request may wait for it.
-    OwnCatchUp(Order),
+    OwnCatchUp(Option<Order>),
     /// [`Operation::CatchUpWith`] this context, so that the token for an update with a key covers it.
     Context(Timestamp),
     /// [`Operation::Synchronize`].
@@ -208,6 +212,9 @@ impl ApiRequest {
         match self {
             Self::Query { is_fresh: true, .. } => Some(Preparation::Synchronize),
             Self::Query { tokens: TokenSource::None, .. } => Some(Preparation::SharedCatchUp(None)),
+            Self::Query { tokens: TokenSource::CrowdedCookies, .. } => {
+                Some(Preparation::OwnCatchUp(None))
+            }
             Self::Update { op, key: Some(_), tokens, .. }
                 if *tokens != TokenSource::Header
                     && let Some(context) = ErasedService::context(op)
@@ -218,9 +225,11 @@ impl ApiRequest {
             Self::Update { op, tokens: TokenSource::None, .. } => {
                 Some(Preparation::SharedCatchUp(Some(ErasedService::order(op))))
             }
-            Self::Update { op, tokens: TokenSource::Unsuitable, .. } => {
-                Some(Preparation::OwnCatchUp(ErasedService::order(op)))
-            }
+            Self::Update {
+                op,
+                tokens: TokenSource::Unsuitable | TokenSource::CrowdedCookies,
+                ..
+            } => Some(Preparation::OwnCatchUp(Some(ErasedService::order(op)))),
             Self::Query { .. } | Self::Update { .. } => None,
         }
     }
@@ -275,6 +284,22 @@ mod tests {
     }
 
     #[test]
+    fn request_with_crowded_cookies_catches_up() {
+        let tokens = TokenSource::CrowdedCookies;
+        let query =
+            ApiRequest::Query { query: ErasedQuery::new::<Counter>(()), is_fresh: false, tokens };
+        let update =
+            ApiRequest::Update { op: ErasedOp::new::<Counter>(1), key: None, reuse: None, tokens };
+
+        let found = [query, update].map(|request| request.preparation());
+
+        assert_eq!(
+            found,
+            [None, Some(Order::Causal)].map(|order| Some(Preparation::OwnCatchUp(order)))
+        );
+    }
+
+    #[test]
     fn only_sessions_without_tokens_share_a_catch_up() {
         let preparation = |source: TokenSource| {
             let (op, tokens) = (ErasedOp::new::<Counter>(1), source.into_unsuitable());
@@ -284,7 +309,7 @@ mod tests {
         let found = [TokenSource::None, TokenSource::Cookie, TokenSource::Header].map(preparation);
 
         let shared = Some(Preparation::SharedCatchUp(Some(Order::Causal)));
-        let own = Some(Preparation::OwnCatchUp(Order::Causal));
+        let own = Some(Preparation::OwnCatchUp(Some(Order::Causal)));
         assert_eq!(found, [shared, own.clone(), own]);
     }
 }

@@ -1,8 +1,9 @@
-//! Tests cross-origin requests (CORS), and cookies behind a proxy.
+//! Tests cross-origin requests (CORS), cookies and caching.
 
-use super::common::{Cluster, open_to_all, send};
+use super::common::{Cluster, Reply, open_to_all, send};
 use crate::http::Settings;
 use chinwag_service::store::Store;
+use std::collections::BTreeMap;
 
 const APP: &str = "https://app.example";
 
@@ -124,4 +125,101 @@ fn cookies_are_secure_behind_an_encrypting_proxy() {
     });
 
     assert_eq!(found, [[true; 2], [true; 2], [false; 2]]);
+}
+
+/// The cookies of a browser.
+#[derive(Default)]
+struct Jar(BTreeMap<String, String>);
+
+impl Jar {
+    fn header(&self) -> String {
+        self.0.iter().map(|(name, token)| format!("{name}={token}")).collect::<Vec<_>>().join("; ")
+    }
+
+    fn take(&mut self, reply: &Reply) {
+        for cookie in &reply.cookies {
+            let (name, token) = cookie.split_once(';').unwrap().0.split_once('=').unwrap();
+            self.0.insert(name.into(), token.into());
+        }
+        self.0.retain(|_, token| !token.is_empty());
+    }
+
+    /// Sends writes with the present cookies, and takes their responses in reverse. Returns the tokens.
+    fn burst(&mut self, cluster: &Cluster, count: usize) -> Vec<String> {
+        let headers = [("Cookie", &*self.header()), ("User-Agent", "burst")];
+        let put = |number| cluster.ask(0, &format!("PUT kv/{number}"), &headers, "1");
+        let replies: Vec<_> = (0..count).map(put).collect();
+        replies.iter().rev().for_each(|reply| self.take(reply));
+        replies.into_iter().map(|reply| reply.session).collect()
+    }
+}
+
+#[test]
+fn cookies_stay_few_and_keep_each_token_of_a_small_burst() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let mut jar = Jar::default();
+
+    for count in [40, 8, 40, 3, 1] {
+        let tokens = jar.burst(&cluster, count);
+
+        assert_eq!(jar.0.len(), count.min(8));
+        assert!(count > 8 || tokens.iter().all(|token| jar.0.values().any(|own| own == token)));
+    }
+}
+
+#[test]
+fn response_deletes_only_some_of_many_cookies() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let token = cluster.ask(0, "PUT kv/door", &[], "open").session;
+    let mut jar = Jar((0..60).map(|n| (format!("chinwag-api-{n:016x}"), token.clone())).collect());
+
+    let counts = [(); 3].map(|()| {
+        jar.take(&cluster.ask(0, "GET kv/door", &[("Cookie", &jar.header())], ""));
+        jar.0.len()
+    });
+
+    assert_eq!(counts, [37, 14, 1]);
+}
+
+#[test]
+fn no_response_of_the_api_may_be_shared_or_reused() {
+    let files = super::credentials::Files::new(&[("a", "")]);
+    let cluster = Cluster::start::<Store>(1, &files.settings);
+    let bearer = super::credentials::bearer("a");
+    let known = ("Authorization", bearer.as_str());
+    let description: serde_json::Value =
+        serde_json::from_str(crate::http::strict::DESCRIPTION).unwrap();
+    let paths = description["paths"].as_object().unwrap().keys().map(String::as_str);
+    let mut statuses = std::collections::BTreeSet::new();
+
+    for path in paths.chain(["/v1/unknown", "/readyz"]) {
+        for method in ["PUT", "GET", "POST", "DELETE"] {
+            for headers in [&[][..], &[known], &[known, ("Cookie", "chinwag-api-1=damaged")]] {
+                let root = cluster.urls[0].strip_suffix("/v1").unwrap();
+                let what = format!("{method} {root}{}", path.replace("{key}", "door"));
+                let reply = send(&what, headers, b"");
+
+                let rule = reply.header("cache-control");
+                let is_revalidated = rule == "private, no-cache" && reply.status == 200;
+                assert!(rule == "no-store" || is_revalidated, "{what}: {} {rule}", reply.status);
+                assert_eq!(reply.header("www-authenticate") == "Bearer", reply.status == 401);
+                statuses.insert(reply.status);
+            }
+        }
+    }
+
+    assert_eq!(statuses, [200, 400, 401, 404, 405, 410].into());
+}
+
+#[test]
+fn only_a_read_ignores_ranges_and_dates() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    cluster.ask(0, "PUT kv/song", &[], "la");
+
+    for header in [("Range", "bytes=0-"), ("If-Modified-Since", "Sun, 06 Nov 1994 08:49:37 GMT")] {
+        let statuses = ["GET", "PUT"]
+            .map(|method| cluster.ask(0, &format!("{method} kv/song"), &[header], "").status);
+
+        assert_eq!(statuses, [200, 400]);
+    }
 }

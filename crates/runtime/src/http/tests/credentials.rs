@@ -1,9 +1,9 @@
 //! Tests that credentials can be reloaded, that conditions need the right to read, and that errors reveal no
 //! secrets.
 
-use super::common::{Cluster, begin, open_to_all, read_until};
+use super::common::{Cluster, begin, open_to_all, read_until, send, wait_until};
 use crate::{
-    http::{Settings, access::Rights, connections::Connections, credentials::Credentials},
+    http::{Settings, Tokens, access::Rights, connections::Connections, credentials::Credentials},
     tls::KeyRing,
 };
 use axum::http::{HeaderMap, header::AUTHORIZATION};
@@ -145,20 +145,68 @@ fn connection_ends_only_with_its_last_token() {
 }
 
 #[test]
-fn empty_certificate_file_is_named() {
+fn reload_leaves_no_old_token_valid() {
     let files = Files::new(&[("a", "")]);
-    let pem = NamedTempFile::new().unwrap();
-    let path = Some(pem.path().to_owned());
-    let settings =
-        Settings { certificate: path.clone(), private_key: path, ..files.settings.clone() };
+    let mut cluster = Cluster::start::<Store>(1, &Settings::default());
+    let gateway = cluster.add_gateway::<Store>(&files.settings);
+    let ready = format!("GET {}", cluster.urls[gateway].replace("/v1", "/readyz"));
+    let valid = fs::read_to_string(&files.tokens).unwrap();
 
-    let error = Credentials::read(&settings, None).err().unwrap().to_string();
+    for (text, status, readiness) in
+        [("# none", 401, 200), (&valid, 404, 200), ("[[tokens]", 503, 503), (&valid, 404, 200)]
+    {
+        fs::write(&files.tokens, text).unwrap();
+        files.settings.reload.store(true, Ordering::Relaxed);
 
-    assert!(error.ends_with("the file has no PEM certificate"), "{error}");
+        let headers = [("Authorization", &*bearer("a"))];
+        wait_until(text, || cluster.ask(gateway, "GET kv/a", &headers, "").status == status);
+        wait_until(text, || send(&ready, &[], b"").status == readiness);
+    }
 }
 
 #[test]
-fn faulty_file_keeps_only_its_own_credentials() {
+fn token_that_no_header_can_carry_is_refused() {
+    for token in ["0123456789abcdef ", " 0123456789abcdef", "0123456789abcdef\u{2019}"] {
+        let error = Tokens::parse(&format!("[[tokens]]\nname = 'a'\ntoken = '{token}'")).err();
+
+        assert!(error.unwrap().starts_with("line 3: no header can carry this token"));
+    }
+}
+
+/// Reads the credentials with this text as the certificate and the key.
+fn read_pem(text: &str) -> Result<(), String> {
+    let pem = NamedTempFile::new().unwrap();
+    fs::write(&pem, text).unwrap();
+    let path = Some(pem.path().to_owned());
+    let settings = Settings { certificate: path.clone(), private_key: path, ..open_to_all() };
+    Credentials::read(&settings, None).map(drop).map_err(|error| error.to_string())
+}
+
+#[test]
+fn certificate_is_read_as_saved_or_its_mistake_is_named() {
+    let [own, other] =
+        [(); 2].map(|()| rcgen::generate_simple_self_signed(["localhost".into()]).unwrap());
+    let [certificate, key] = [own.cert.pem(), own.signing_key.serialize_pem()];
+
+    assert_eq!(
+        read_pem(&format!("\u{feff}{certificate}\u{feff}{key}").replace('\n', "\r\n")),
+        Ok(())
+    );
+    for (text, reason) in [
+        (key, "has no certificate"),
+        (certificate.clone(), "has no unencrypted private key"),
+        (
+            certificate + &other.signing_key.serialize_pem(),
+            "does not belong to the first certificate",
+        ),
+    ] {
+        let error = read_pem(&text).unwrap_err();
+        assert!(error.contains(reason), "{error}");
+    }
+}
+
+#[test]
+fn faulty_certificate_keeps_the_old_one_but_no_old_tokens() {
     let files = Files::new(&[("a", "")]);
     let pem = NamedTempFile::new().unwrap();
     let made = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
@@ -167,20 +215,13 @@ fn faulty_file_keeps_only_its_own_credentials() {
     let settings =
         Settings { certificate: path.clone(), private_key: path, ..files.settings.clone() };
     let credentials = Credentials::read(&settings, None).unwrap();
-    let kept_after_damage = |file| {
-        let tokens = credentials.tokens().unwrap();
-        let tls = credentials.tls().unwrap();
-        files.write(&[("b", "")]);
-        fs::write(file, "damaged").unwrap();
-        settings.reload.store(true, Ordering::Relaxed);
-        credentials.reload_if_asked();
-        [
-            Arc::ptr_eq(&tokens, &credentials.tokens().unwrap()),
-            Arc::ptr_eq(tls.config(), credentials.tls().unwrap().config()),
-        ]
-    };
+    let (old, tls) = (rights(&credentials, "a"), credentials.tls().unwrap());
 
-    assert_eq!([&files.tokens, &pem].map(kept_after_damage), [[true, false], [false, true]]);
+    fs::write(&pem, "damaged").unwrap();
+    reload(&files, &credentials, &[("b", "")]);
+
+    assert!(Arc::ptr_eq(tls.config(), credentials.tls().unwrap().config()));
+    assert!(!credentials.tokens().unwrap().contains(&old));
 }
 
 #[test]
