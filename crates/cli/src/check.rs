@@ -103,10 +103,6 @@ pub fn check(args: &CheckArgs) -> Result<ExitCode, CliError> {
     }));
     let code = searched
         .map_err(|_| CliError::new(exit::INTERNAL, format!("internal: {}", first_panic())))??;
-
-    // Other commands exit with 1 if their output is lost, but here that code means a mistake.
-    let lost_output_code = if code == exit::SUCCESS { exit::INTERNAL } else { code };
-    output::check().map_err(|error| CliError::new(lost_output_code, error))?;
     Ok(ExitCode::from(code))
 }
 

@@ -7,8 +7,8 @@ pub const EXIT_CODES: &str = "Exit codes:
   0  success
   1  failed, without effect. A replica can succeed at the next start
   2  error in the command line, the config file or the data directory
-  3  no reply to an update, a release or a reconfiguration: it may or may not take effect
-  4  the replica stopped: error of the disk or the system, or a bug in the program
+  3  an update, an import, a release or a reconfiguration may or may not take effect
+  4  error of the disk or the system, or a bug. If only the output was lost, the command had its effect
   5  the replica stopped: it has lost data, or was removed as lost
   6  no effect: some updates that the session has seen are not available";
 
@@ -49,6 +49,11 @@ impl CliError {
     /// Returns an ordinary failure, for which there is no more specific exit code.
     pub fn failed(message: impl fmt::Display) -> Self {
         Self::new(exit::FAILED, message)
+    }
+
+    /// Returns the error for output that could not be written. The command may have had its effect.
+    pub fn lost_output(error: impl fmt::Display) -> Self {
+        Self::new(exit::INTERNAL, format!("the output is incomplete: {error}"))
     }
 
     /// Returns an error in the command line, the config file or the data directory.

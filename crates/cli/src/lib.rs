@@ -121,7 +121,13 @@ fn run_program(services: Vec<ErasedSyntax>) -> ExitCode {
     services::register(services);
     let log = logs::FinishOnDrop;
 
-    let result = commands::run().and_then(|code| output::check().map(|()| code));
+    // A command that has failed keeps its code, because that says more than the loss of its output.
+    let result = commands::run().and_then(|code| {
+        if code == ExitCode::SUCCESS {
+            output::check()?;
+        }
+        Ok(code)
+    });
     result.unwrap_or_else(move |error| {
         if logs::takes_errors() {
             let message = output::rename_program(&error.to_string());
@@ -146,6 +152,16 @@ fn config_with(path: &Path, keys: Option<&PathBuf>) -> Result<Config, CliError> 
 
 fn read_config(path: &Path) -> Result<Config, CliError> {
     Config::read(path).map_err(CliError::usage)
+}
+
+/// Returns the number of words after `--` on the command line. These are always literal.
+fn literal_word_count() -> usize {
+    std::env::args_os().skip_while(|word| word != "--").skip(1).count()
+}
+
+/// Returns whether the last word of a command stands for standard input or output, and not for a file.
+fn is_standard_stream(path: &Path) -> bool {
+    path == Path::new("-") && literal_word_count() == 0
 }
 
 /// Returns a new flag that SIGTERM and SIGINT set to request a shutdown. Further signals are ignored, so that

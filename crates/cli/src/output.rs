@@ -3,6 +3,7 @@
 
 use crate::CliError;
 use clap::{Command, builder::StyledStr};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use std::{
     fmt,
     io::{self, ErrorKind, IsTerminal, Write},
@@ -84,16 +85,26 @@ fn record_error(result: io::Result<()>) {
     if let Err(error) = result
         && error.kind() != ErrorKind::BrokenPipe
     {
-        let _ = WRITE_ERROR.set(format!("done, but the output is incomplete: {error}"));
+        let _ = WRITE_ERROR.set(error.to_string());
     }
 }
 
 /// Fails if output was lost for a reason other than a closed pipe.
 pub fn check() -> Result<(), CliError> {
     match WRITE_ERROR.get() {
-        Some(problem) => Err(CliError::failed(problem)),
+        Some(problem) => Err(CliError::lost_output(problem)),
         None => Ok(()),
     }
+}
+
+/// Returns whether it is useless to go on printing, because output was lost or its reader has gone.
+pub fn has_ended() -> bool {
+    let stdout = io::stdout();
+    // `poll` reports a pipe without a reader even if nobody asks for any event.
+    let mut events = [PollFd::new(&stdout, PollFlags::empty())];
+    let is_closed = poll(&mut events, Some(&Timespec::default())).is_ok_and(|ready| ready > 0)
+        && events[0].revents().intersects(PollFlags::ERR | PollFlags::HUP);
+    is_closed || WRITE_ERROR.get().is_some()
 }
 
 /// A writer that keeps text from the cluster from controlling a terminal. A stored value could otherwise

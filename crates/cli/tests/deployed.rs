@@ -21,6 +21,7 @@ mod operating;
 mod ordered;
 mod read_replicas;
 mod reload;
+mod scripts;
 mod secure;
 mod store;
 mod subscriptions;

@@ -47,10 +47,15 @@ impl Server {
     }
 
     fn can_write(&self) -> bool {
-        let url = self.logged("API is at http://");
+        self.succeeds("API is at http://", "PUT /v1/kv/a")
+    }
+
+    /// Sends a request to the address that follows `announcement` in the log.
+    fn succeeds(&self, announcement: &str, request: &str) -> bool {
+        let url = self.logged(announcement);
         let mut stream = TcpStream::connect(url.split('/').next().unwrap()).unwrap();
         stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-        stream.write_all(b"PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
+        write!(stream, "{request} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
         let mut status = [0; 12];
         stream.read_exact(&mut status).is_ok() && status.ends_with(b"200")
     }
@@ -59,7 +64,7 @@ impl Server {
 #[test]
 fn cluster_and_gateway_keep_the_last_valid_keys() {
     let directory = tempfile::tempdir().unwrap();
-    let cluster = Server::start(directory.path(), &["cluster", "--replicas", "1"]);
+    let cluster = Server::start(directory.path(), &["cluster", "--replicas", "1", "--api"]);
     let gateway = || Server::start(directory.path(), &["gateway", "--listen", "127.0.0.1:0"]);
     let servers = [cluster, gateway(), gateway()];
     // The second gateway opens its first session while the file is faulty.
@@ -81,4 +86,8 @@ fn cluster_and_gateway_keep_the_last_valid_keys() {
     }
 
     assert_eq!(servers.each_ref().map(Server::can_write), [true; 3]);
+    assert!(!servers.iter().any(|server| server.succeeds("API is at http://", "GET /readyz")));
+    wait_until("the health page has failed", || {
+        !servers[0].succeeds("pages are at http://", "GET /readyz")
+    });
 }

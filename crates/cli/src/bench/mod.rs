@@ -196,7 +196,10 @@ fn run_cases(
     if rows.iter().all(|row| row.answered > 0) {
         Ok(())
     } else {
-        Err(CliError::failed("no request was answered; see `chinwag status`"))
+        Err(CliError::new(
+            crate::error::exit::OUTCOME_UNKNOWN,
+            "no request was answered; see `chinwag status`",
+        ))
     }
 }
 

@@ -10,11 +10,12 @@ use crate::{
         lock,
         syntax::{
             JSON_USAGE, render_json,
-            store::{if_version, with_ttl},
+            store::{PageOptions, if_version, with_page, with_ttl},
         },
     },
     config_with,
     error::exit,
+    literal_word_count,
     output::{self, program_name},
     services::{self, ErasedSyntax, IfOffered, ServiceArgs},
     stop_flag,
@@ -38,6 +39,7 @@ use chinwag_runtime::{
 use chinwag_service::{
     dynamic::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService},
     store::{ReadContext, Store, StoreAnswer, StoreQuery, StoreValue, Version},
+    text,
 };
 use clap::Args;
 use serde_json::json;
@@ -87,8 +89,8 @@ pub struct CallArgs {
     /// Print a JSON object. Its field `token` is the session token for --token.
     #[arg(long)]
     json: bool,
-    /// The request, in one of the forms below. `-` stands for the text on standard input. Put `--` before
-    /// other words that begin with `-` and are not numbers.
+    /// The request, in one of the forms below. `-` stands for the text on standard input. After `--`, every
+    /// word is literal, so put that before the words that come from your data.
     #[arg(allow_negative_numbers = true)]
     words: Vec<String>,
 }
@@ -146,16 +148,8 @@ impl ServiceArgs for FenceArgs {
 
 #[derive(Args, Default)]
 struct StoreQueryArgs {
-    /// Query only keys that begin with this text.
-    #[arg(long, value_name = "TEXT")]
-    prefix: Option<String>,
-    /// Query only the keys after this one, usually the last key of the previous page. For `elements`, pass a
-    /// cursor instead of a key.
-    #[arg(long, value_name = "KEY")]
-    after: Option<String>,
-    /// Query at most this number of keys or elements.
-    #[arg(long, value_name = "NUMBER")]
-    limit: Option<u32>,
+    #[command(flatten)]
+    page: PageOptions,
     /// Print the text or the bytes of `query get KEY` unchanged, without a newline.
     #[arg(long, conflicts_with = "json")]
     raw: bool,
@@ -179,7 +173,7 @@ pub fn update(options: &UpdateArgs) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = services::select_for(&config, &args.config)?;
 
-    let words = with_input(&args.words, io::stdin())?;
+    let words = with_input(&args.words)?;
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     let op = service.parse_update(&words).map_err(CliError::usage)?;
     let mut op = with_store_options(service.table, op, options)?;
@@ -294,16 +288,15 @@ fn read(options: &QueryArgs, since: Option<Since>) -> Result<(), CliError> {
     let config = config_with(&args.config, args.keys.as_ref())?;
     let service = services::select_for(&config, &args.config)?;
 
-    let mut words = with_input(&args.words, io::stdin())?;
-    let limit = options.limit.map(|limit| limit.to_string());
-    let page = [("--prefix", &options.prefix), ("--after", &options.after), ("--limit", &limit)];
-    for (name, value) in page {
-        if let Some(value) = value {
-            words.extend([name.to_owned(), value.clone()]);
-        }
-    }
+    let words = with_input(&args.words)?;
     let words: Vec<_> = words.iter().map(String::as_str).collect();
-    let query = service.parse_query(&words).map_err(CliError::usage)?;
+    let mut query = service.parse_query(&words).map_err(CliError::usage)?;
+    if let Some(option) = options.page.first_given() {
+        only_for_store(service.table, option)?;
+        let page =
+            with_page(query.into_typed::<Store>(), &options.page).map_err(CliError::usage)?;
+        query = ErasedQuery::new::<Store>(page);
+    }
     if options.raw {
         only_for_store(service.table, "--raw")?;
     }
@@ -387,19 +380,18 @@ fn with_saved_session(
     })
 }
 
-/// Returns the words with `-` replaced by the text of `input`, provided that exactly one word is `-`.
-fn with_input(words: &[String], input: impl Read) -> Result<Vec<String>, CliError> {
+/// Returns the words with `-` replaced by the text on standard input, if exactly one word before `--` is `-`.
+fn with_input(words: &[String]) -> Result<Vec<String>, CliError> {
     let mut words = words.to_vec();
-    let mut dashes = words.iter_mut().filter(|word| *word == "-");
+    let before_literals = words.len().saturating_sub(literal_word_count());
+    let mut dashes = words[..before_literals].iter_mut().filter(|word| *word == "-");
     let (Some(dash), None) = (dashes.next(), dashes.next()) else { return Ok(words) };
 
-    dash.clear();
-    let read = input.take(INPUT_BYTES_MAX).read_to_string(dash);
-    read.map_err(|error| CliError::usage(format!("-: cannot read standard input: {error}")))?;
-    // The final newline comes from the shell and is not part of the value.
-    if dash.ends_with('\n') {
-        dash.pop();
-    }
+    let input = text::read(io::stdin().take(INPUT_BYTES_MAX))
+        .map_err(|error| CliError::usage(format!("-: cannot read standard input: {error}")))?;
+    // The final line break comes from the shell or an editor, and is not part of the value.
+    let value = input.strip_suffix("\r\n").or(input.strip_suffix('\n'));
+    *dash = value.unwrap_or(&input).to_owned();
     Ok(words)
 }
 
@@ -455,7 +447,7 @@ fn print_answer(
 ) -> Result<(), CliError> {
     let mut next = Some(query);
     let mut is_first = true;
-    while let Some(query) = next {
+    while let Some(query) = next.filter(|_| is_first || !output::has_ended()) {
         let page = service.table.is::<Store>().then(|| query.get::<Store>());
         let lookahead = page.and_then(StoreQuery::with_lookahead).map(ErasedQuery::new::<Store>);
         let is_page_of_keys = lookahead.is_some();
@@ -527,7 +519,7 @@ fn print_changes(
     let is_prefix =
         service.table.is::<Store>() && matches!(query.get::<Store>(), StoreQuery::Changes(_));
     let (mut has_begun, mut is_interrupted) = (false, false);
-    while !stop.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) && !output::has_ended() {
         let notification = match client.next_notification(STOP_POLL) {
             Ok(Some(notification)) => notification,
             Ok(None) => continue,

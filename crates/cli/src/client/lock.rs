@@ -128,7 +128,11 @@ pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
     // Catch up before the release, so that the next holder also sees the updates that the command has sent
     // through other clients.
     let caught_up = client.catch_up();
-    lease.release(&client).map_err(lease_error)?;
+    // The command has run, so no error may claim that nothing has happened.
+    lease.release(&client).map_err(|error| match error {
+        LeaseError::Lost(_) => lease_error(error),
+        _ => CliError::new(exit::OUTCOME_UNKNOWN, error),
+    })?;
     caught_up
         .map_err(|cause| lease_error(LeaseError::Unconfirmed(args.key.clone(), cause.into())))?;
 

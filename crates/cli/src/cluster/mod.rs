@@ -22,12 +22,13 @@ use chinwag_node::{
     transport::Clock,
     wire::ENTRIES_MAX,
 };
-use chinwag_proto::causal::ReplicaId;
+use chinwag_proto::{causal::ReplicaId, service::Service};
 use chinwag_runtime::{
     disk::{create_private_directory, replace_file},
     net::{self, STOP_POLL, SystemClock},
     server::creation,
 };
+use chinwag_service::store::Store;
 use clap::Args;
 use links::{Change, Links};
 use rustix::process::{Pid, Signal, kill_process};
@@ -79,21 +80,46 @@ pub struct ClusterArgs {
     /// The directory for config files and data. If it already holds a cluster, that cluster is restarted.
     #[arg(long, default_value = "chinwag-cluster", global = true)]
     dir: PathBuf,
-    /// The port for the HTTP API of replica 0. Further replicas get the following ports. By default, free
-    /// ports are chosen. Only for a new cluster.
+    /// Serve the HTTP API and the data page, which every user of this machine can then use. Replica 0 gets
+    /// this port, also at later starts, and further replicas the following ones [default: free ports].
     #[arg(long, value_name = "PORT")]
-    api: Option<u16>,
+    api: Option<Option<u16>>,
     /// Let web pages of this origin use the HTTP API, such as `http://localhost:3000`. Can be repeated. Only
-    /// for a new cluster.
+    /// for a new cluster. Implies --api.
     #[arg(long, value_name = "ORIGIN")]
     api_origin: Vec<Origin>,
     /// Serve a web page on this machine that shows the replicas and their values live, and allow `cut`,
-    /// `delay` and `heal`. Every user of this machine can open it.
+    /// `delay` and `heal`. Every user of this machine can open it. Implies --api.
     #[arg(long)]
     watch: bool,
     /// Print a JSON object when all processes have started, or when the links have changed.
     #[arg(long, global = true)]
     json: bool,
+}
+
+impl ClusterArgs {
+    fn wants_api(&self) -> bool {
+        self.api.is_some() || self.watch || !self.api_origin.is_empty()
+    }
+
+    /// Returns the value of `api` for a replica that has none yet. `free` is an unused address.
+    fn api_setting(&self, id: ReplicaId, free: SocketAddr) -> String {
+        match self.api.flatten() {
+            Some(first) => first.saturating_add(id.0).to_string(),
+            None => free.to_string(),
+        }
+    }
+
+    /// Returns the address at which a replica with this config file serves the API in this run.
+    ///
+    /// Without tokens, the API is open to all users of the machine. So an address that this command has once
+    /// chosen counts only if it is wanted again. A bare port is the user's own choice.
+    fn api_address(&self, path: &Path) -> Result<Option<SocketAddr>, CliError> {
+        let Some(replica) = read_config(path)?.replica else { return Ok(None) };
+        let is_own_choice = replica.api.as_ref().is_some_and(|api| api.parse::<u16>().is_ok());
+        let is_served = self.wants_api() || is_own_choice || replica.api_tokens.is_some();
+        Ok(replica.api_address().filter(|_| is_served))
+    }
 }
 
 #[derive(Args, Default)]
@@ -137,12 +163,13 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
         command.args(["serve", "--stop-on-eof", "--config"]).arg(path).stdin(Stdio::piped());
         command.args(links.peers_option(*id));
         command.args(args.watch.then_some("--show-value"));
+        command.args(args.api_address(path)?.is_none().then_some("--no-api"));
         if std::env::var_os("RUST_LOG").is_none() {
             command.arg("--log=warn");
         }
         children.push((*id, command.spawn().map_err(io)?));
     }
-    wait_until_ready(&configs, &mut children, &stop)?;
+    wait_until_ready(args, &configs, &mut children, &stop)?;
     if children.iter_mut().all(|(_, child)| matches!(child.try_wait(), Ok(Some(_)))) {
         // There is no cluster to announce, so only report the exits.
         supervise(&mut children, &args.dir, &links, &stop, &reload)?;
@@ -151,13 +178,13 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
 
     let watch = args.watch.then(|| live::serve(&main, links.clone())).transpose().map_err(io)?;
     if args.json {
-        let mut started = describe_processes(&main, &configs, &children)?;
+        let mut started = describe_processes(args, &main, &configs, &children)?;
         if let Some(at) = watch {
             started["watch"] = json!(format!("http://{at}/"));
         }
         println!("{started}");
     } else {
-        print_instructions(&main, &configs, watch)?;
+        print_instructions(args, &main, &configs, watch)?;
     }
 
     supervise(&mut children, &args.dir, &links, &stop, &reload)?;
@@ -189,6 +216,7 @@ fn final_result(
 
 /// Tells the user how to reach the cluster that has just started. `watch` is the address of the live view.
 fn print_instructions(
+    args: &ClusterArgs,
     main: &Path,
     configs: &[(ReplicaId, PathBuf)],
     watch: Option<SocketAddr>,
@@ -205,14 +233,16 @@ fn print_instructions(
 
     // The session file lies in the cluster's directory, so that both are deleted together.
     let session = main.with_file_name("me");
-    let (update, query) = example_requests(&read_config(main)?.service);
+    let service = read_config(main)?.service;
+    let (update, query) = example_requests(&service);
     println!("  {program} update --session {} {update}", session.display());
     println!("  {program} query --session {} {query}", session.display());
 
-    let first = configs.first().map(|(_, path)| read_config(path)).transpose()?;
-    let replica = first.and_then(|config| config.replica);
-    if let Some(at) = replica.as_ref().and_then(ReplicaConfig::api_address) {
-        println!("Data page and HTTP API: http://{at}/");
+    let api = configs.first().map(|(_, path)| args.api_address(path)).transpose()?;
+    match api.flatten() {
+        Some(at) if service == Store::NAME => println!("Data page and HTTP API: http://{at}/"),
+        Some(at) => println!("HTTP API: http://{at}/v1"),
+        None => println!("To serve the HTTP API to all users of this machine, add --api"),
     }
     if let Some(at) = watch {
         println!("Live view, which can cut links: http://{at}/");
@@ -222,8 +252,8 @@ fn print_instructions(
 
 /// Changes the links of a running cluster, and prints all of them.
 fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
-    let has_numbers = [args.replicas, args.read_replicas, args.api].iter().any(Option::is_some);
-    if has_numbers || args.choice.0.service.is_some() || args.watch || !args.api_origin.is_empty() {
+    let has_numbers = args.replicas.is_some() || args.read_replicas.is_some();
+    if has_numbers || args.choice.0.service.is_some() || args.wants_api() {
         return Err(CliError::usage(
             "`cut`, `delay` and `heal` take only --dir and --json. The other options start a cluster",
         ));
@@ -241,6 +271,7 @@ fn change_links(args: &ClusterArgs, change: &Change) -> Result<(), CliError> {
 /// Waits until each replica accepts connections and updates, or has exited, so that scripts can use the
 /// printed addresses.
 fn wait_until_ready(
+    args: &ClusterArgs,
     configs: &[(ReplicaId, PathBuf)],
     children: &mut [(ReplicaId, Child)],
     stop: &AtomicBool,
@@ -248,14 +279,14 @@ fn wait_until_ready(
     let clock = SystemClock::default();
     for (index, (_, path)) in configs.iter().enumerate() {
         let Some(replica) = read_config(path)?.replica else { continue };
+        let api = args.api_address(path)?;
         let is_closed = |api| TcpStream::connect_timeout(&api, STOP_POLL).is_err();
         let is_unready = |at| !matches!(live::request(at, "GET /readyz", ""), Ok((200, _)));
         let is_running = |(_, child): &mut (_, Child)| matches!(child.try_wait(), Ok(None));
 
         loop {
             // Readiness can depend on the peers, so wait for it only while all replicas are running.
-            let is_starting = (replica.api_address().is_some_and(is_closed)
-                && is_running(&mut children[index]))
+            let is_starting = (api.is_some_and(is_closed) && is_running(&mut children[index]))
                 || (replica.http_address().is_some_and(is_unready)
                     && children.iter_mut().all(is_running));
             if !is_starting || clock.now() >= START_TIMEOUT || stop.load(Ordering::Relaxed) {
@@ -269,6 +300,7 @@ fn wait_until_ready(
 
 /// Returns the addresses and the process IDs of the replicas as JSON.
 fn describe_processes(
+    args: &ClusterArgs,
     main: &Path,
     configs: &[(ReplicaId, PathBuf)],
     children: &[(ReplicaId, Child)],
@@ -276,7 +308,7 @@ fn describe_processes(
     let replica = |((replica, path), (_, child)): (&(ReplicaId, PathBuf), &(_, Child))| {
         let config = read_config(path)?;
         let http = config.replica.as_ref().and_then(ReplicaConfig::http_address);
-        let api = config.replica.as_ref().and_then(ReplicaConfig::api_address);
+        let api = args.api_address(path)?;
         Ok(json!({
             "replica": replica.0,
             "address": config.addresses()[replica.index()],
@@ -442,9 +474,13 @@ fn existing_configs(
     }
 
     let paths = config_paths(main, found.replica_count());
+    let free = net::free_addresses(found.replica_count()).map_err(CliError::failed)?;
     for (id, path) in &paths {
         check_origins(path, &args.api_origin)?;
-        if let Some(first) = args.api {
+        if args.wants_api() {
+            add_api(path, &args.api_setting(*id, free[id.index()]))?;
+        }
+        if let Some(first) = args.api.flatten() {
             check_api_port(path, first.saturating_add(id.0))?;
         }
     }
@@ -494,12 +530,9 @@ fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, Pat
     };
     let paths = config_paths(main, config.replica_count());
     for (id, path) in &paths {
-        let api = match args.api {
-            Some(first) => first.saturating_add(id.0).to_string(),
-            None => http[usize::from(count) + id.index()].to_string(),
-        };
+        let api =
+            args.wants_api().then(|| args.api_setting(*id, http[usize::from(count) + id.index()]));
         let http = Some(http[id.index()].to_string());
-        let api = Some(api);
         let data_dir = format!("{id:?}").into();
         let replica = if config.membership().is_member(*id) {
             ReplicaConfig::new(id.0, data_dir)
@@ -522,6 +555,18 @@ fn create_cluster(args: &ClusterArgs, main: &Path) -> Result<Vec<(ReplicaId, Pat
     config.replica = None;
     write(main, &config)?;
     Ok(paths)
+}
+
+/// Gives the config file of an existing replica this `api`, unless it has one. The rest of the file stays.
+fn add_api(path: &Path, api: &str) -> Result<(), CliError> {
+    if read_config(path)?.replica.is_some_and(|replica| replica.api.is_some()) {
+        return Ok(());
+    }
+
+    let io = |error: io::Error| CliError::usage(format!("{}: {error}", path.display()));
+    let text = std::fs::read_to_string(path).map_err(io)?;
+    let text = text.replacen("\n[replica]", &format!("\n[replica]\napi = \"{api}\""), 1);
+    replace_file(path, text.as_bytes()).map_err(io)
 }
 
 /// Refuses a port that an existing replica does not use, because the option would have no effect.

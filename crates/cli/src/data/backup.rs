@@ -10,7 +10,7 @@ use crate::{
     config_with,
     data::{contents, progress::Bar},
     error::exit,
-    output,
+    is_standard_stream, output,
     server::serve,
     services,
 };
@@ -169,7 +169,7 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     } else {
         format!("{file}: backup of {at:?} at {:?}, {bytes} bytes", header.holds)
     };
-    if args.file == Path::new("-") {
+    if is_standard_stream(&args.file) {
         eprintln!("{summary}");
     } else {
         println!("{summary}");
@@ -214,7 +214,7 @@ fn save(
         })
     };
 
-    let is_stdout = path == Path::new("-");
+    let is_stdout = is_standard_stream(path);
     let header = if is_stdout {
         fetch(&mut output::stdout())
     } else {

@@ -35,7 +35,7 @@ pub fn verify_and_print(
     let written = catch_read_failure(write).map_err(CliError::failed)?;
     match written.and_then(|()| out.flush()) {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
-            Err(CliError::failed(format!("standard output: {error}")))
+            Err(CliError::lost_output(error))
         }
         _ => Ok(()),
     }

@@ -26,7 +26,8 @@ use std::path::PathBuf;
 pub const EXIT_CODES: &str = "Exit codes:
   0  intact; the next start discards an incomplete last write
   1  damaged or incomplete: the message says whether data are lost
-  2  cannot be checked: not a data directory, in use, or of another version";
+  2  cannot be checked: not a data directory, in use, or of another version
+  4  the output could not be written";
 
 /// Options of `chinwag verify` and `chinwag dump`.
 #[derive(Args)]

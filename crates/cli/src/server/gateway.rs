@@ -55,16 +55,17 @@ pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
         pages: None,
     };
 
-    let failed = |error: std::io::Error| {
+    let failed = |option: &str, error: std::io::Error| {
         let is_misconfigured =
             matches!(error.kind(), ErrorKind::InvalidInput | ErrorKind::InvalidData);
         let code = if is_misconfigured { exit::USAGE } else { exit::FAILED };
-        CliError::new(code, format!("--listen: {error}"))
+        CliError::new(code, format!("{option}{error}"))
     };
-    let api = Api::new(service, config, &settings, None).map_err(failed)?;
+    // These errors begin with the name of their file.
+    let api = Api::new(service, config, &settings, None).map_err(|error| failed("", error))?;
     let metrics = args.http.map(|at| api.serve_metrics(at)).transpose();
     let _metrics = metrics.map_err(|error| CliError::failed(format!("--http: {error}")))?;
-    let mut server = api.listen(args.listen).map_err(failed)?;
+    let mut server = api.listen(args.listen).map_err(|error| failed("--listen: ", error))?;
 
     while !stop.load(Ordering::Relaxed) || !server.drain() {
         thread::sleep(STOP_POLL);

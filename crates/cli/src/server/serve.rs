@@ -75,6 +75,9 @@ pub struct ReplicaArgs {
     /// Reach the members in `replicas` at these addresses. `chinwag cluster --watch` puts its links there.
     #[arg(long, hide = true, value_delimiter = ',')]
     peers: Vec<SocketAddr>,
+    /// Ignore `api` in the config file. `chinwag cluster` passes this if nobody has asked for the API.
+    #[arg(long, hide = true)]
+    no_api: bool,
     /// Show the beginning of the value in `/state`, for the live view of `chinwag cluster --watch`.
     #[arg(long, hide = true)]
     show_value: bool,
@@ -183,6 +186,7 @@ impl ReplicaArgs {
         }
         override_setting(&mut replica.listen, &self.listen);
         override_setting(&mut replica.http_listen, &self.http);
+        replica.api.take_if(|_| self.no_api);
         override_setting(&mut replica.api, &self.api);
         if let Some(data_dir) = &self.data_dir {
             replica.data_dir = data_dir.clone();

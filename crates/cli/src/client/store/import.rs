@@ -9,10 +9,13 @@ use chinwag_proto::{service::validate, storage::encoding};
 use chinwag_service::store::{
     BATCH_LEN_MAX, Blob, PAGE_BYTES, ReadContext, Store, StoreOp, checked_ttl_ms,
 };
+use chinwag_service::text;
 use std::{
     io::{BufRead, Read},
     iter, mem,
 };
+
+const EXAMPLE: &str = r#"{"key":"door","values":[{"text":"open"}]}"#;
 
 /// The most bytes that JSON needs to escape one byte, as in `\u001f`.
 const ESCAPE_BYTES: usize = 6;
@@ -71,20 +74,27 @@ fn read_line(
 ) -> Result<Option<Line>, String> {
     // A line of an export has the values of at most one answer, and a key shorter than `PAGE_BYTES`.
     let bytes_max = ESCAPE_BYTES * (codec.answer_bytes_max() + PAGE_BYTES);
-    let mut text = String::new();
-    while text.trim().is_empty() {
+    let mut bytes = Vec::new();
+    let text = loop {
         *number += 1;
-        text.clear();
-        match input.take(bytes_max as u64).read_line(&mut text) {
+        bytes.clear();
+        match input.take(bytes_max as u64).read_until(b'\n', &mut bytes) {
             Ok(0) => return Ok(None),
-            Ok(bytes) if bytes < bytes_max => {}
+            Ok(count) if count < bytes_max => {}
             Ok(_) => return Err(format!("the line has {bytes_max} bytes or more: divide it")),
             Err(error) => return Err(format!("cannot read: {error}")),
         }
-    }
 
-    let line = serde_json::from_str(text.trim_end())
-        .map_err(|error| error.to_string().replace(" at line 1 column ", " at column "))?;
+        let text = text::decode(&bytes).map_err(|error| error.to_string())?.trim_end();
+        if !text.is_empty() {
+            break text;
+        }
+    };
+
+    let line = serde_json::from_str(text).map_err(|error| {
+        let reason = error.to_string().replace(" at line 1 column ", " at column ");
+        format!("{reason}. An import has one JSON object in each line, such as {EXAMPLE}")
+    })?;
     check(&line, codec)?;
     Ok(Some(line))
 }

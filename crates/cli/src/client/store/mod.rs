@@ -9,7 +9,8 @@ mod import;
 mod line;
 
 use crate::{
-    CliError, client::call::to_cli_error, config_with, data::progress::Bar, error::exit, output,
+    CliError, client::call::to_cli_error, config_with, data::progress::Bar, error::exit,
+    is_standard_stream, output,
 };
 use chinwag_node::{client::ClientError, config::Config, protocol::ServiceVTable};
 use chinwag_proto::service::Service;
@@ -68,6 +69,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
     match result {
         Ok(keys) => eprintln!("exported {}", format_key_count(keys)),
         Err(ExportError::Output(error)) if error.kind() == io::ErrorKind::BrokenPipe => {}
+        Err(ExportError::Output(error)) => return Err(CliError::lost_output(error)),
         Err(error) => return Err(CliError::failed(format!("the export is incomplete: {error}"))),
     }
     Ok(())
@@ -85,18 +87,21 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     // Catch up first, because an update replaces only the values that its session has seen.
     client.catch_up().map_err(|error| to_cli_error(&error))?;
     let codec = config.codec(ServiceVTable::for_store());
-    let result = import::import(input, codec, &mut |op| client.update(op).map(drop));
+    let mut has_written = false;
+    let result =
+        import::import(input, codec, &mut |op| client.update(op).map(|_| has_written = true));
     bar.clear();
 
     let keys = result.map_err(|error| {
         let (code, remedy) = match &error {
             ImportError::Request(
-                cause @ (ClientError::OutcomeUnknown { .. } | ClientError::SessionLost { .. }),
+                ClientError::OutcomeUnknown { .. } | ClientError::SessionLost { .. },
             ) => (
-                to_cli_error(cause).code,
+                exit::OUTCOME_UNKNOWN,
                 "A key could get its content twice, so wait until all replicas answer. Then run the \
                  import again",
             ),
+            ImportError::Request(_) if has_written => (exit::OUTCOME_UNKNOWN, "Run the import again"),
             ImportError::Request(cause) => (to_cli_error(cause).code, "Run the import again"),
             ImportError::BadLine { .. } => (exit::USAGE, "Correct the line, and run the import again"),
         };
@@ -125,7 +130,7 @@ impl ClusterArgs {
 }
 
 fn open(path: &Path, bar: &Bar) -> io::Result<Box<dyn Read>> {
-    if path == Path::new("-") {
+    if is_standard_stream(path) {
         bar.begin_without_total("importing");
         return Ok(Box::new(io::stdin()));
     }

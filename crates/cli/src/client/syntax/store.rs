@@ -1,4 +1,4 @@
-//! The command-line syntax of the store, the ready-made key-value service. `client/call.rs` defines the
+//! The command-line syntax of the store, the ready-made key-value service. `client/call.rs` applies the
 //! options, such as `--ttl`.
 
 use super::{Syntax, parse_json, usage};
@@ -7,6 +7,7 @@ use chinwag_service::store::{
     Blob, Changes, Condition, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
     StoreValue, Version,
 };
+use clap::Args;
 use std::{fs::File, io::Read, time::Duration};
 
 impl Syntax for Store {
@@ -70,25 +71,27 @@ update JSON | query JSON";
     }
 
     fn parse_query(words: &[&str]) -> Result<StoreQuery, String> {
+        let prefix = || words.get(1).copied().unwrap_or_default().to_owned();
+        let page = || Page { prefix: prefix(), ..Page::default() };
+
         match words {
             ["get", key] => Ok(StoreQuery::Get(key.to_string())),
             ["lookup", key] => Ok(StoreQuery::Lookup(key.to_string())),
-            ["read", keys @ ..]
-                if !keys.is_empty() && !keys.iter().any(|key| is_page_option(key)) =>
-            {
+            ["read", keys @ ..] if !keys.is_empty() => {
                 let keys: Vec<_> = keys.iter().map(|key| key.to_string()).collect();
                 StoreQuery::check_keys(&keys).map(|()| StoreQuery::Read(keys))
             }
-            ["changes"] => Ok(StoreQuery::Changes(String::new())),
-            ["changes", prefix] | ["changes", "--prefix", prefix] => {
-                Ok(StoreQuery::Changes(prefix.to_string()))
-            }
+            ["changes"] | ["changes", _] => Ok(StoreQuery::Changes(prefix())),
             ["element", key, name] => {
                 Ok(StoreQuery::Element { key: key.to_string(), name: name.to_string() })
             }
-            ["elements", key, rest @ ..] => parse_element_page(key, rest).map(StoreQuery::Elements),
-            ["keys", rest @ ..] => parse_page(rest).map(StoreQuery::Keys),
-            ["entries", rest @ ..] => parse_page(rest).map(StoreQuery::Entries),
+            ["elements", key] => Ok(StoreQuery::Elements(ElementPage {
+                key: key.to_string(),
+                after: None,
+                limit: None,
+            })),
+            ["keys"] | ["keys", _] => Ok(StoreQuery::Keys(page())),
+            ["entries"] | ["entries", _] => Ok(StoreQuery::Entries(page())),
             [json, ..] if json.starts_with('{') => parse_json(words),
             _ => Err(usage::<Self>()),
         }
@@ -133,6 +136,61 @@ update JSON | query JSON";
             StoreAnswer::Changes(changes) => *changes == Changes::default(),
         }
     }
+}
+
+/// The options that select one page of keys or elements.
+#[derive(Args, Default)]
+pub struct PageOptions {
+    /// Query only keys that begin with this text.
+    #[arg(long, value_name = "TEXT")]
+    prefix: Option<String>,
+    /// Query only the keys after this one, usually the last key of the previous page. For `elements`, pass a
+    /// cursor instead of a key.
+    #[arg(long, value_name = "KEY")]
+    after: Option<String>,
+    /// Query at most this number of keys or elements.
+    #[arg(long, value_name = "NUMBER")]
+    limit: Option<u32>,
+}
+
+impl PageOptions {
+    /// Returns the name of the first option that was given.
+    pub fn first_given(&self) -> Option<&'static str> {
+        let all = [
+            ("--prefix", self.prefix.is_some()),
+            ("--after", self.after.is_some()),
+            ("--limit", self.limit.is_some()),
+        ];
+        all.into_iter().find(|(_, is_given)| *is_given).map(|(name, _)| name)
+    }
+}
+
+/// Narrows a query to a page. Fails if the query would ignore an option.
+pub fn with_page(mut query: StoreQuery, options: &PageOptions) -> Result<StoreQuery, String> {
+    let PageOptions { prefix, after, limit } = options;
+    match (&mut query, prefix) {
+        (StoreQuery::Keys(page) | StoreQuery::Entries(page), _)
+            if prefix.is_none() || page.prefix.is_empty() =>
+        {
+            page.prefix += prefix.as_deref().unwrap_or_default();
+            page.after = after.clone().or(page.after.take());
+            page.limit = limit.or(page.limit);
+        }
+        (StoreQuery::Elements(page), None) => {
+            if let Some(text) = after {
+                page.after =
+                    Some(text.parse().map_err(|error| format!("--after {text:?}: {error}"))?);
+            }
+            page.limit = limit.or(page.limit);
+        }
+        (StoreQuery::Changes(own), Some(prefix))
+            if own.is_empty() && after.is_none() && limit.is_none() =>
+        {
+            own.clone_from(prefix);
+        }
+        _ => return Err(usage::<Store>()),
+    }
+    Ok(query)
 }
 
 /// Sets the time to live of all values that an operation writes. The error is a message for the user.
@@ -215,44 +273,6 @@ fn read_file(path: &str) -> Result<Vec<u8>, String> {
     file.and_then(|mut file| file.read_to_end(&mut bytes))
         .map_err(|error| format!("{path}: {error}"))?;
     Ok(bytes)
-}
-
-fn is_page_option(word: &str) -> bool {
-    ["--prefix", "--after", "--limit"].contains(&word)
-}
-
-/// Parses the prefix, `--after` and `--limit`, which select one page of a long list of keys.
-fn parse_page(mut words: &[&str]) -> Result<Page, String> {
-    let mut page = Page::default();
-    loop {
-        words = match words {
-            [] => return Ok(page),
-            ["--after", key, rest @ ..] => {
-                page.after = Some(key.to_string());
-                rest
-            }
-            ["--limit", limit, rest @ ..] => {
-                let wrong = |_| format!("--limit: {limit:?} is not a number of keys or elements");
-                page.limit = Some(limit.parse().map_err(wrong)?);
-                rest
-            }
-            ["--prefix", prefix, rest @ ..] | [prefix, rest @ ..] if page.prefix.is_empty() => {
-                page.prefix = prefix.to_string();
-                rest
-            }
-            _ => return Err(usage::<Store>()),
-        }
-    }
-}
-
-fn parse_element_page(key: &str, words: &[&str]) -> Result<ElementPage, String> {
-    let Page { prefix, after, limit } = parse_page(words)?;
-    if !prefix.is_empty() {
-        return Err(usage::<Store>());
-    }
-
-    let cursor = |text: String| text.parse().map_err(|error| format!("--after {text:?}: {error}"));
-    Ok(ElementPage { key: key.to_owned(), after: after.map(cursor).transpose()?, limit })
 }
 
 /// Formats the concurrent values of a key, separated by `|`.
