@@ -33,6 +33,9 @@ DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # The addresses of clients of the load balancer. They are enough to reach every member.
 USERS = [f"127.0.0.{number}" for number in range(1, 25)]
 
+# The members in the book's block for HAProxy.
+NAMES = ["paris.example.net", "ohio.example.net", "tokyo.example.net"]
+
 
 def status_of(url):
     try:
@@ -74,8 +77,8 @@ class Balancer:
         self.url, self.ca = f"https://{self.address}", f"{servers.directory}/site.pem"
         config = documented("Load balancers", "haproxy")
         config = config.replace("bind :443", f"bind {self.address}").replace("/etc/haproxy", servers.directory)
-        for name, member in zip(["paris", "ohio", "tokyo"], members):
-            config = config.replace(f"{name}.example.net:8080", member)
+        for name, member in zip(NAMES, members):
+            config = config.replace(f"{name}:8080", member)
         self.tls = ssl.create_default_context(cafile=self.ca)
         self.log = servers.haproxy(program, config)
 
@@ -90,6 +93,15 @@ class Balancer:
     def statuses(self, method, path, body=None):
         """Sends a request from each address."""
         return {self.send(method, path, body, user=user).status for user in USERS}
+
+
+def certify(servers: Servers, path: str, names: list[str]) -> None:
+    """Writes a certificate for these names to PATH.pem and its key to PATH.key. The members' authority signs it."""
+    alternatives = ",".join(f"DNS:{name}" for name in names)
+    servers.run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
+                "-CA", "members-ca.pem", "-CAkey", "members-ca.key", "-subj", f"/CN={names[0]}",
+                "-addext", f"subjectAltName={alternatives}", "-addext", "basicConstraints=CA:FALSE",
+                "-out", f"{path}.pem", "-keyout", f"{path}.key")
 
 
 def read_until(watch, text):
@@ -154,6 +166,35 @@ def page_of_another_origin(page, api, direct):
         return changed;""")
     assert changed == [f"many/{n}" for n in range(12)], changed
     print("ok JavaScript on a page of another origin: odd keys, errors, a lock, twelve keys in one watch")
+
+
+def burst_of_plain_requests(page: Chromium, api: str) -> list[str]:
+    """Sends 300 requests at once with `fetch`, whose session is only in cookies. Returns the written paths."""
+    page.open(f"{api}/readyz")
+    page.wait(f"location.href === '{api}/readyz' && document.readyState === 'complete'")
+    page.evaluate(f"""window.send = (path, options) => fetch('{api}' + path,
+        {{ headers: {{ Authorization: 'Bearer {FULL_TOKEN}' }}, ...options }})
+        .then(async (response) => [response.status, await response.text()])""")
+
+    paths = [f"/v1/kv/burst/{number}" for number in range(150)]
+    results = page.evaluate(f"""Promise.all({json.dumps(paths)}.flatMap((path) =>
+        [send(path, {{ method: 'PUT', body: path }}), send('/v1/kv/burst/absent')]))""")
+    # HAProxy may refuse some requests, because it limits those in progress.
+    assert {status for status, _ in results} - {503} == {200, 404}, results
+
+    written = [path for path, (status, _) in zip(paths, results[::2]) if status == 200]
+    for path in written:
+        found = page.evaluate(f"send('{path}?raw=true')")
+        assert found == [200, path], found
+    return written
+
+
+def burst_through_nginx(page: Chromium, api: str) -> None:
+    assert len(burst_of_plain_requests(page, api)) == 150
+
+    # The other pages of this host get the cookies too.
+    assert page.evaluate("fetch('/absent').then((response) => response.status)") == 404
+    print("ok a page works after 300 concurrent requests through nginx")
 
 
 def event_source(page, api, without_tokens):
@@ -233,16 +274,16 @@ def isolation(page, replicas):
 
 
 def deployed_replica_behind_nginx(program, nginx):
-    """The config file of a deployment has no tokens, until you add those of the section about nginx."""
+    """The config file of a deployment gets an API, first without the tokens of the section about nginx."""
     with Servers(program) as servers:
         proxy, gossip, pages, api = (servers.address() for _ in range(4))
         config = documented("Create a cluster", "toml", "docs/operate/deployment.md")
-        local = {"replicas": [gossip], "listen": gossip, "data_dir": "data",
-                 "http_listen": pages.split(":")[1], "api": api.split(":")[1]}
+        local = {"replicas": [gossip], "listen": gossip, "data_dir": "data", "http_listen": pages.split(":")[1]}
         for name, value in local.items():
             config = re.sub(rf"(?m)^{name} = .*", f"{name} = {json.dumps(value)}", config)
 
         def serve(settings):
+            settings += f'api = "{api.split(":")[1]}"\n'
             path = servers.write("cluster.toml", config.replace("[replica]\n", f"[replica]\n{settings}"))
             process = servers.start(program, "serve", "--config", path, stderr=subprocess.DEVNULL)
             until(lambda: status_of(f"http://{proxy}/db/readyz") == 200)
@@ -264,14 +305,15 @@ def deployed_replica_behind_nginx(program, nginx):
         replica.wait(TIMEOUT)
         serve(documented_settings("nginx"))
         assert Client(f"http://{proxy}/db", token=FULL_TOKEN).get("door") == "open"
-    print("ok the book's config file behind nginx serves nobody until it has tokens")
+    print("ok an API behind nginx serves nobody until it has tokens")
 
 
 def balancer_avoids_failed_members(servers, nginx, haproxy, member):
     """nginx stands in for a member that is not ready, and for members that crash during each update."""
     unready, stopped, *crashing = (servers.address() for _ in range(5))
+    certify(servers, "stand-in", NAMES)
     servers.nginx(nginx, f"""
-        ssl_certificate cluster/certificate.pem; ssl_certificate_key cluster/key.pem;
+        ssl_certificate stand-in.pem; ssl_certificate_key stand-in.key;
         log_format scheme $http_x_forwarded_proto;
         server {{ listen {unready} ssl; location = /readyz {{ return 503; }} location / {{ return 204; }} }}
         server {{ {"".join(f"listen {address} ssl;" for address in crashing)}
@@ -290,6 +332,40 @@ def balancer_avoids_failed_members(servers, nginx, haproxy, member):
     assert balancer.send("PUT", "/v1/kv/door", "open").status == 502
     assert Path(servers.directory, "updates.log").read_text() == "https\n"
     print("ok HAProxy avoids members that are not ready, marks a request as proxied, and sends it only once")
+
+
+def balancer_checks_names(servers: Servers, haproxy: str, members: list[str]) -> None:
+    # This name is too long for DNS, so it fails without a query.
+    unresolvable = f"{'x' * 64}.invalid:8080"
+    balancer = Balancer(servers, haproxy, [unresolvable, members[0], members[2]])
+
+    until(lambda: "ready/ohio is DOWN" in balancer.log())
+    assert balancer.statuses("GET", "/v1/kv") == {200}
+
+    # Now no member is ready, so the requests themselves meet the wrong certificates.
+    balancer = Balancer(servers, haproxy, members[1:] + members[:1])
+    until(lambda: "'ready' has no server available" in balancer.log())
+    assert balancer.send("GET", "/v1/kv").status == 503
+    print("ok HAProxy starts without a member's address, and refuses the certificate of another member")
+
+
+def burst_through_the_balancer(servers: Servers, balancer: Balancer, disk: str, page: Chromium) -> None:
+    # The links are still intact, because the burst can delay a health check, which moves the page to another member.
+    written = burst_of_plain_requests(page, balancer.url)
+    until(lambda: balancer.statuses("GET", written[-1]) == {200})
+
+    # The other members lack the page's next write, and must learn that from its cookies.
+    path = "/v1/kv/burst/last"
+    servers.run(servers.program, "cluster", "cut", "--dir", disk)
+    until(lambda: page.evaluate(f"send('{path}', {{ method: 'PUT', body: 'cut' }})")[0] == 200)
+    cookies = page.call("Network.getCookies")["cookies"]
+    headers = {"Cookie": "; ".join(f"{cookie['name']}={cookie['value']}" for cookie in cookies)}
+    reads = [balancer.begin("GET", path, user=user, headers=headers) for user in USERS]
+    assert {read.getresponse().status for read in reads} == {200, 503}
+
+    servers.run(servers.program, "cluster", "heal", "--dir", disk)
+    until(lambda: balancer.statuses("GET", path) == {200})
+    print("ok a page reads its own writes after 300 concurrent requests through HAProxy")
 
 
 def balancer_limits_requests(balancer):
@@ -360,9 +436,14 @@ def load_balancer(program, nginx, haproxy, page, site):
         replicas = servers.cluster("--api-origin", site)
         members = [replica["url"].removeprefix("http://") for replica in replicas]
         servers.write("cluster/tokens.toml", TOKENS)
-        os.link(servers.certificate("cluster/certificate.pem", "cluster/key.pem"), f"{servers.directory}/members-ca.pem")
+        servers.certificate("members-ca.pem", "members-ca.key")
         servers.certificate("site.pem", "site.pem")
-        disk = servers.restart_on_small_disk(documented_settings("Tokens"))
+        for number, name in enumerate(NAMES):
+            certify(servers, f"cluster/{name}", [name])
+            settings = documented_settings("Tokens").replace("certificate.pem", f"{name}.pem").replace("key.pem", f"{name}.key")
+            config = Path(servers.directory, "cluster", f"rm{number}.toml")
+            config.write_text(config.read_text().replace("[replica]\n", f"[replica]\n{settings}"))
+        disk = servers.restart_on_small_disk("")
         page.call("Security.setIgnoreCertificateErrors", ignore=True)
         for replica in replicas:
             until(lambda: status_of(f"http://{replica['http']}/readyz") == 200)
@@ -374,7 +455,9 @@ def load_balancer(program, nginx, haproxy, page, site):
         watch = balancer.send("GET", "/v1/watch?key=old")
         read_until(watch, "data: .*junk")
         balancer_limits_requests(balancer)
-        balancer_avoids_failed_members(servers, nginx, haproxy, members[0])
+        balancer_checks_names(servers, haproxy, members)
+        balancer_avoids_failed_members(servers, nginx, haproxy, members[2])
+        burst_through_the_balancer(servers, balancer, disk, page)
         balancer_with_full_disks(balancer, disk, watch)
 
 
@@ -410,6 +493,7 @@ def main():
         page.wait(f"location.host === '{unlisted}'")
         page_of_an_unlisted_origin(page, api, direct)
         data_page_below_a_path(page, api, direct)
+        burst_through_nginx(page, api)
         second = Chromium(chromium)
         servers.callback(second.close)
         presence(page, second, f"http://{site}", api, pictures)
