@@ -126,8 +126,11 @@ impl LogRetention {
     /// Returns the number of records that the next step may discard.
     pub fn discard_limit(&mut self, now: Duration, machine: &StateMachine) -> usize {
         if !self.has_backlog(machine) {
-            let may_wait = machine.durable().log_len() <= STEP_RECORDS_MAX && now < self.discard_at;
-            return if may_wait { 0 } else { usize::MAX };
+            // A gossip timer makes up for the delay, so a peer must be left even after a removal.
+            let node = machine.node();
+            let has_timers = !node.is_read_replica() && node.membership.members().count() > 2;
+            let is_short = machine.durable().log_len() <= STEP_RECORDS_MAX;
+            return if has_timers && is_short && now < self.discard_at { 0 } else { usize::MAX };
         }
 
         if machine.node().has_records_to_discard(machine.state()) {

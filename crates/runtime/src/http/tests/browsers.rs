@@ -208,7 +208,7 @@ fn no_response_of_the_api_may_be_shared_or_reused() {
         }
     }
 
-    assert_eq!(statuses, [200, 400, 401, 404, 405, 410].into());
+    assert_eq!(statuses, [200, 400, 401, 404, 405, 410, 422].into());
 }
 
 #[test]
