@@ -23,7 +23,7 @@ import traceback
 import types
 
 sys.dont_write_bytecode = True
-from benchmarks import kills, loopback, mixed, operation, overload, sites, size, size_rows, table, tools, web
+from benchmarks import costs, kills, loopback, mixed, operation, overload, sites, size, size_rows, table, tools, web
 from benchmarks.servers import Bench, Chinwag, Etcd, Valkey
 
 # Set when the script has started itself again in a network namespace of its own.
@@ -32,6 +32,7 @@ IS_ISOLATED = "CHINWAG_BENCH_ISOLATED"
 # Each size in a full run, and with --short.
 SIZES = {
     "clients": ([1, 16, 64], [2]), "rounds": (3, 1), "sample_ms": (1000, 200), "ycsb_keys": (10**6, 2000),
+    "update_rates": ([20, 200, 1000], [200]),
     "counted_requests": (500, 10), "keys": ([10**4, 10**5, 10**6, 10**7], [2000]),
     "large_mib": (1024, 4), "limit_data_mib": (10240, 4), "limit_mib": (512, 512), "churn_keys": (10**6, 2000),
     "idle_s": (40, 0), "backlog": (10**7, 2000), "watches": (10**4, 200), "additions": (10**6, 1000),
@@ -46,7 +47,8 @@ SIZES = {
 }
 
 WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loopback.ycsb,
-                loopback.three_replicas, loopback.replicated_ycsb, loopback.clones, loopback.instructions,
+                loopback.three_replicas, costs.processor_time,
+                loopback.replicated_ycsb, loopback.clones, loopback.instructions,
                 operation.soak, operation.expiry, operation.subscribers, operation.members, mixed.mixed]
 # The parts of `size.py`, each with the systems that it measures.
 BY_SIZE = {size.keys: [Chinwag, Valkey, Etcd], size.large: [Chinwag, Etcd]} | {
