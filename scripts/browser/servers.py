@@ -4,11 +4,12 @@ import glob
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager, suppress
 
 from chromium import TIMEOUT
 
@@ -16,6 +17,9 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 
 FULL_TOKEN = "token-for-all-keys"
 LIMITED_TOKEN = "token-for-presence"
+
+# The largest cluster of any test.
+REPLICAS_MAX = 8
 
 TOKENS = f"""tokens = [
     {{ name = "operator", token = "{FULL_TOKEN}", read = [""], write = [""] }},
@@ -32,6 +36,18 @@ def until(condition):
     return value
 
 
+@contextmanager
+def hung(pids):
+    """Suspends these processes for the duration of a block."""
+    try:
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
 class Servers(ExitStack):
     """The processes of one test, with a temporary directory."""
 
@@ -39,6 +55,7 @@ class Servers(ExitStack):
         super().__init__()
         self.program = program
         self.directory = self.enter_context(tempfile.TemporaryDirectory())
+        self.api_port = self.ports(REPLICAS_MAX)
 
     def start(self, *command, **options):
         process = subprocess.Popen(command, text=True, **options)
@@ -58,6 +75,8 @@ class Servers(ExitStack):
 
     def cluster(self, *options, through=()):
         """Starts three replicas of the store. Returns their descriptions, each with its `url`."""
+        if "--api" not in options:
+            options += ("--api", str(self.api_port))
         self.launcher = self.start(*through, self.program, "cluster", "--service", "kv", "--json",
                                    "--dir", f"{self.directory}/cluster", *options,
                                    stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
@@ -65,13 +84,16 @@ class Servers(ExitStack):
         self.config = started["config"]
         return [{**replica, "url": replica["api"].removesuffix("/v1")} for replica in started["replicas"]]
 
+    def stop_cluster(self):
+        self.launcher.terminate()
+        self.launcher.wait(TIMEOUT)
+
     def restart_on_small_disk(self, settings):
         """Restarts the cluster with further settings in `[replica]`, and with links that can be cut.
 
         Returns its new directory, which is a file system of 64 MiB that ends with the cluster.
         """
-        self.launcher.terminate()
-        self.launcher.wait(TIMEOUT)
+        self.stop_cluster()
         directory = os.path.dirname(self.config)
         for path in glob.glob(f"{directory}/rm*.toml"):
             with open(path) as file:
@@ -96,12 +118,21 @@ class Servers(ExitStack):
                        "--api-tokens", self.write("tokens.toml", TOKENS), *options, stderr=output)
         return "http://" + until(lambda: log.seek(0) or re.search(r"127\.0\.0\.1:\d+(?=\D)", log.read()))[0]
 
-    def address(self):
+    def address(self, port=0):
         """Reserves a free address. A server can bind it too, because this socket does not listen."""
         reserved = self.enter_context(socket.socket())
         reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
+        reserved.bind(("127.0.0.1", port))
         return f"127.0.0.1:{reserved.getsockname()[1]}"
+
+    def ports(self, count):
+        """Reserves consecutive ports as `address` does, and returns the first one."""
+        while True:
+            first = int(self.address().split(":")[1])
+            with suppress(OSError, OverflowError):
+                for port in range(first + 1, first + count):
+                    self.address(port)
+                return first
 
     def nginx(self, program, servers):
         """Starts nginx with these `server` blocks, and otherwise with its defaults."""
