@@ -18,6 +18,15 @@ def says(where, words):
     return f"document.querySelector({json.dumps(where)})?.innerText.includes({json.dumps(words)})"
 
 
+def marks_as_old(page, *parts):
+    """Waits until a page says that its server does not answer, and checks that these parts are grey."""
+    page.wait(says("#about", "The server does not answer"))
+    page.wait(says("#about", "s old."))
+    for part in parts:
+        grey = page.evaluate(f"getComputedStyle(document.querySelector({json.dumps(part)})).filter")
+        assert grey == "grayscale(1)", f"{part}: {grey}"
+
+
 class Chromium:
     """A browser with one page."""
 

@@ -6,12 +6,15 @@ Arguments: the program `chinwag`, Chromium, and optionally a directory for scree
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 import tempfile
 import threading
+from urllib.parse import urlsplit
 
-from chromium import TIMEOUT, Chromium
+from chromium import TIMEOUT, Chromium, marks_as_old, says
+from servers import hung
 
 # How long to wait for a process, which a failed test may have left stopped.
 END_WITHIN = 20
@@ -20,11 +23,11 @@ END_WITHIN = 20
 class Cluster:
     """Three replicas and their page."""
 
-    def __init__(self, program, directory):
+    def __init__(self, program, directory, *options):
         self.program, self.directory = program, directory
         words = ["cluster", "--replicas", "3", "--service", "set", "--watch", "--json", "--dir", directory]
         self.process = subprocess.Popen(
-            [program, *words], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
+            [program, *words, *options], stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)
         silent = threading.Timer(TIMEOUT, self.process.kill)
         silent.start()
         started = json.loads(self.process.stdout.readline())
@@ -73,11 +76,6 @@ def text(page, where):
     return page.evaluate(f"document.querySelector({json.dumps(where)})?.innerText ?? ''")
 
 
-def says(where, words):
-    """An expression that tests whether an element contains these words."""
-    return f"document.querySelector({json.dumps(where)})?.innerText.includes({json.dumps(words)})"
-
-
 def gossip_flows_and_all_become_equal(page, cluster):
     cluster.add(0, "milk")
     page.open(cluster.base)
@@ -88,7 +86,7 @@ def gossip_flows_and_all_become_equal(page, cluster):
     page.evaluate("""{ const seen = (where) => document.querySelector(where) !== null;
         new MutationObserver(() => {
           if (seen("[data-link='rm0-rm1'] .flows") && seen('#ring .flows')) document.body.dataset.flowed = 'yes';
-        }).observe(document.getElementById('links'), { childList: true }); }""")
+        }).observe(document.getElementById('links'), { childList: true, subtree: true }); }""")
     cluster.add(0, "oil")
     page.wait("document.body.dataset.flowed === 'yes'")
     page.wait("document.querySelectorAll('#links .tag.stable').length === 6")
@@ -141,9 +139,19 @@ def it_pauses(page):
     page.press("p")
     page.wait("document.body.classList.contains('paused')")
     assert text(page, "#pause") == "Resume"
+    for button in ["cut", "heal"]:
+        page.click(f"#rm0-rm2 [name={button}]")
+        page.wait(f"document.querySelector('#rm0-rm2 [aria-pressed=true]').name === '{button}'")
     page.press("p")
     looks = page.evaluate("document.body.dataset.looks")
     page.wait(f"document.body.dataset.looks !== '{looks}'")
+
+
+def it_keeps_a_selection(page):
+    page.evaluate("getSelection().selectAllChildren(document.querySelector('[data-party=rm0] dt'))")
+    looks = page.evaluate("Number(document.body.dataset.looks)")
+    page.wait(f"document.body.dataset.looks > {looks + 1}")
+    assert page.evaluate("String(getSelection())") == "value"
 
 
 def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
@@ -174,14 +182,32 @@ def it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures):
     assert all(name.startswith(cluster.base) for name in loaded.split()), loaded
 
 
-def it_says_so_when_nothing_is_heard(page, cluster):
-    cluster.close()
-    page.wait(says("#about", "The cluster does not answer"))
-    # The page marks its remaining data as out of date.
-    page.wait(says("#about", "s old."))
-    for shown in ["#gossip", "#parties"]:
-        grey = page.evaluate(f"getComputedStyle(document.querySelector('{shown}')).filter")
-        assert grey == "grayscale(1)", f"{shown}: {grey}"
+def it_shows_old_data(page, pictures, name):
+    marks_as_old(page, "#gossip", "#parties")
+    assert page.evaluate("document.querySelectorAll('#switches :enabled').length") == 0
+    if pictures:
+        page.picture(os.path.join(pictures, f"live-{name}.png"))
+
+
+def it_works_again(page):
+    page.wait(says("body:not(.unheard) #about", "3 of 3 replicas answer"))
+    a_click_cuts_and_heals_a_link(page)
+
+
+def it_survives_a_hang(page, cluster, pictures):
+    page.click("#rm1-rm2 [name=heal]")
+    page.wait("document.querySelectorAll('#ring .cut').length === 0")
+    with hung([cluster.process.pid, *cluster.pids]):
+        it_shows_old_data(page, pictures, "hung")
+    it_works_again(page)
+
+
+def it_shows_only_real_links_of_a_read_replica(page, cluster):
+    cluster.add(0, "milk")
+    page.open(cluster.base)
+    page.wait(says("[data-link='rm0-rm3']", "in sync"))
+    page.wait(says("#about", "4 of 4 replicas answer"))
+    assert "?" not in text(page, "#links"), text(page, "#links")
 
 
 def main():
@@ -197,6 +223,7 @@ def main():
             a_stopped_peers_lag_is_seen(page, cluster)
             a_held_back_query_is_seen_and_leaves(page, cluster)
             it_pauses(page)
+            it_keeps_a_selection(page)
             # A replica that was started by hand bypasses the links, so the partition needs a new start.
             page.open("about:blank")
             cluster.close()
@@ -205,8 +232,25 @@ def main():
             page.wait(says("#about", "3 of 3 replicas answer"))
             it_fits_a_phone_and_needs_nothing_from_elsewhere(page, cluster, pictures)
             assert page.problems == [], page.problems
-            it_says_so_when_nothing_is_heard(page, cluster)
-            print("ok the live view: gossip, a stopped peer's lag, a held-back query, a phone")
+            it_survives_a_hang(page, cluster, pictures)
+
+            cluster.close()
+            it_shows_old_data(page, pictures, "stopped")
+            cluster = Cluster(program, cluster.directory)
+            it_works_again(page)
+
+            # If another program has taken its port, the page moves to a free one.
+            page.open("about:blank")
+            cluster.close()
+            with socket.create_server(("127.0.0.1", urlsplit(cluster.base).port)):
+                cluster = Cluster(program, cluster.directory)
+            page.open(cluster.base)
+            it_works_again(page)
+
+            cluster.close()
+            cluster = Cluster(program, os.path.join(directory, "third"), "--read-replicas", "1")
+            it_shows_only_real_links_of_a_read_replica(page, cluster)
+            print("ok the live view: gossip, lag, a held-back query, a phone, a hang, restarts, a read replica")
         finally:
             page.close()
             if cluster.process.poll() is None:

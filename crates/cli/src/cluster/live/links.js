@@ -5,12 +5,20 @@ import { el, table } from './cards.js';
 const DRAWN_MAX = 8; // replicas; more of them do not fit a ring
 const ROWS_MAX = 40;
 
-/** Each direction of each pair. The figures of a replica are missing if it does not answer. */
+/** The number of updates that one replica has and another lacks, if both answer. */
+const lacking = (from, to) => from && to
+  && from.replica_ts.reduce((sum, count, place) => sum + Math.max(0, count - (to.replica_ts[place] ?? 0)), 0);
+
+/** Each direction in which gossip flows. The figures of a replica are missing if it does not answer. */
 export function links(replicas, last, settings) {
   const of = (state, peer) => state?.gossip.find((row) => row.peer === peer);
   const state = (one) => one.live?.state;
-  return replicas.flatMap((from) => replicas.filter((to) => to !== from).map((to) => {
-    const [sends, hears] = [of(state(from), to.name), of(state(to), from.name)];
+  // A read replica sends no gossip, and only it knows from which members it gets some.
+  const isLinked = (from, to) => to !== from && !from.is_read_replica
+    && (!to.is_read_replica || of(state(to), from.name)?.received > 0);
+  return replicas.flatMap((from) => replicas.filter((to) => isLinked(from, to)).map((to) => {
+    const sends = to.is_read_replica ? { lag: lacking(state(from), state(to)), sent: '' } : of(state(from), to.name);
+    const hears = of(state(to), from.name);
     const before = of(last.get(to.name), from.name);
     const setting = settings.find(({ ends }) => ends.includes(from.name) && ends.includes(to.name));
     return {

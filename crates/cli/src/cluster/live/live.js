@@ -1,6 +1,6 @@
 // The page of a running cluster: polls the replicas, and draws them with the explorer's cards.
 
-import { card, el } from './cards.js';
+import { card, el, fetchText, patch, poll, say } from './cards.js';
 import { linkTable, links, ring, switches } from './links.js';
 
 const $ = (id) => document.getElementById(id);
@@ -8,9 +8,8 @@ const EVERY_MS = 500;
 const OLD_MS = 1500; // a busy replica publishes its state less often
 
 let paused = false;
-let heard = null; // when the cluster was heard last
 let last = new Map(); // the state of each replica at the last look
-let switched = ''; // the settings of the links that the buttons show
+let switched = ''; // the cluster and the settings of its links that the buttons show
 
 /** The state that is compared to mark changes. It omits times and gossip without new records. */
 const drawn = (state) => JSON.stringify(state, (key, value) => (['gossip', 'held_ms'].includes(key) ? null : value));
@@ -44,62 +43,64 @@ const counted = (count, one, many) => `${count} ${count === 1 ? one : many}`;
 async function changeLinks(cluster, change) {
   // With the page's own referrer policy, some browsers would not name its origin.
   const options = { method: 'POST', body: JSON.stringify(change), referrerPolicy: 'same-origin' };
-  await fetch(`/links/${cluster}`, options).catch(() => {}); // The next look shows the result.
+  await fetchText(`/links/${cluster}`, options).catch(() => {}); // The next look shows the result.
 }
 
 /** Replaces the buttons only after a change, and keeps the focus, because a click spans several looks. */
 function drawSwitches(cluster, settings) {
-  if (switched === JSON.stringify(settings)) return;
-  switched = JSON.stringify(settings);
+  if (switched === JSON.stringify([cluster, settings])) return;
+  switched = JSON.stringify([cluster, settings]);
   const buttons = () => [...$('switches').querySelectorAll('button')];
   const focused = buttons().indexOf(document.activeElement);
   $('switches').replaceChildren(...switches(settings, (change) => changeLinks(cluster, change)));
   buttons()[focused]?.focus();
 }
 
+function disableSwitches() {
+  switched = '';
+  for (const button of $('switches').querySelectorAll('button')) button.disabled = true;
+}
+
 function draw({ cluster, service, replicas, links: settings }) {
   const up = replicas.filter(({ live }) => live?.state);
   const sum = (field) => up.reduce((all, { live }) => all + live.state[field], 0);
-  $('cluster').textContent = `${cluster} · ${service}`;
-  // Before the first poll, missing answers are not an error.
-  const asked = last.size > 0 || up.length > 0 || replicas.some(({ live, why }) => live || why);
-  $('about').textContent = !asked ? 'Asking the replicas.' : [
+  say('cluster', `${cluster} · ${service}`);
+  say('about', [
     `${up.length} of ${replicas.length} replicas answer.`,
     `${counted(sum('waiting_updates'), 'update waits for its', 'updates wait for their')} dependencies,`,
     `${counted(sum('held_queries'), 'query is', 'queries are')} blocked.`,
-  ].join(' ');
+  ].join(' '));
   const page = service === 'kv' ? up.find(({ data }) => data)?.data : undefined;
   $('data').hidden = !page;
   if (page) $('data').href = page;
   const all = links(replicas, last, settings);
-  drawSwitches(cluster, settings);
-  $('ring').replaceChildren(...[ring(replicas, all)].filter((picture) => picture));
-  $('links').replaceChildren(linkTable(all));
-  $('parties').replaceChildren(...replicas.map((one) => (one.live?.state ? running(one, replicas) : silent(one))));
+  patch($('ring'), [ring(replicas, all)].filter((picture) => picture));
+  patch($('links'), [linkTable(all)]);
+  patch($('parties'), replicas.map((one) => (one.live?.state ? running(one, replicas) : silent(one))));
   last = new Map(up.map(({ name, live }) => [name, live.state]));
 }
 
-async function look() {
-  if (!paused && !document.hidden) {
-    try {
-      const answer = await fetch('/state');
-      if (!answer.ok) throw new Error(await answer.text());
-      const seen = await answer.json();
-      if (seen.problem) throw new Error(seen.problem);
-      if (!paused) {
-        draw(seen);
-        heard = performance.now();
-      }
-      document.body.classList.toggle('paused', paused);
-      document.body.classList.remove('unheard');
-      document.body.dataset.looks = Number(document.body.dataset.looks ?? 0) + 1;
-    } catch (error) {
-      const age = heard === null ? '' : ` The data shown is ${Math.round((performance.now() - heard) / 1000)} s old.`;
-      $('about').textContent = `The cluster does not answer: ${error.message}.${age}`;
-      document.body.classList.add('unheard');
-    }
+async function fetchState(signal) {
+  const { ok, status, text } = await fetchText('/state', { signal });
+  if (!ok) throw new Error(`The server answers with status ${status}: ${text}`);
+  const seen = JSON.parse(text);
+  if (seen.problem) throw new Error(seen.problem);
+  return seen;
+}
+
+async function look(signal) {
+  let seen = await fetchState(signal);
+  // A replica makes snapshots only on demand, so it has none for the first request after a break.
+  if (seen.replicas.some(({ live, why }) => !live && !why)) {
+    await new Promise((resume) => setTimeout(resume, EVERY_MS));
+    seen = await fetchState(signal);
   }
-  setTimeout(look, EVERY_MS);
+
+  // The buttons work during a pause too, so they must show their effect.
+  drawSwitches(seen.cluster, seen.links);
+  if (paused) say('about', 'Paused. Only the buttons of the links follow the cluster.');
+  else draw(seen);
+  document.body.dataset.looks = Number(document.body.dataset.looks ?? 0) + 1;
 }
 
 function pause() {
@@ -112,4 +113,4 @@ $('pause').addEventListener('click', pause);
 document.addEventListener('keydown', ({ key, target }) => {
   if (key === 'p' && target.tagName !== 'BUTTON') pause();
 });
-look();
+poll(EVERY_MS, look, disableSwitches);

@@ -65,8 +65,8 @@ struct SnapshotCache {
     client: Mutex<QuicConnection>,
 }
 
-/// Serves the page on a free loopback port, and returns its address. `main` is the config file of the
-/// cluster, in the same directory as those of the replicas.
+/// Serves the page on a loopback port, and returns its address. `main` is the config file of the cluster, in
+/// the same directory as those of the replicas.
 pub fn serve(main: &Path, links: Links) -> io::Result<SocketAddr> {
     let clock = SystemClock::default();
     let config = Config::read(main).map_err(io::Error::other)?;
@@ -74,10 +74,15 @@ pub fn serve(main: &Path, links: Links) -> io::Result<SocketAddr> {
     let cache = SnapshotCache { main: main.into(), links, clock, last: Mutex::default(), client };
     let respond = move |request: &Request| respond(request, &config.cluster, &cache);
 
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+    // Prefer the port of the last run, so that a page that is still open recovers.
+    let file = main.with_file_name(ADDRESS_FILE);
+    let last_port = read_address(&file).map_or(0, |at| at.port());
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, last_port))
+        .or_else(|_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)))?;
+
     let at = listener.local_addr()?;
     http::serve(listener, respond)?;
-    replace_file(&main.with_file_name(ADDRESS_FILE), at.to_string().as_bytes())?;
+    replace_file(&file, at.to_string().as_bytes())?;
     Ok(at)
 }
 
@@ -86,7 +91,7 @@ pub fn serve(main: &Path, links: Links) -> io::Result<SocketAddr> {
 pub fn send_change(dir: &Path, change: &Change) -> Result<Vec<Link>, CliError> {
     let body = json!(change).to_string();
     let send = || {
-        let at = fs::read_to_string(dir.join(ADDRESS_FILE)).ok()?.parse().ok()?;
+        let at = read_address(&dir.join(ADDRESS_FILE))?;
         let cluster = Config::read(dir.join("cluster.toml")).ok()?.cluster;
         request(at, &format!("POST /links/{cluster}"), &body).ok()
     };
@@ -109,6 +114,10 @@ pub fn send_change(dir: &Path, change: &Change) -> Result<Vec<Link>, CliError> {
         "no cluster with --watch runs in {dir}. Start `chinwag cluster --watch --dir {dir}`, or name \
          another --dir"
     )))
+}
+
+fn read_address(file: &Path) -> Option<SocketAddr> {
+    fs::read_to_string(file).ok()?.parse().ok()
 }
 
 fn respond(request: &Request, cluster: &str, cache: &SnapshotCache) -> Response {
@@ -165,7 +174,8 @@ impl SnapshotCache {
         snapshot["links"] = json!(self.links.all());
 
         let text = snapshot.to_string();
-        *last = Some((now, text.clone()));
+        // Count the age from now, or each open page would wait in turn for a silent replica.
+        *last = Some((self.clock.now(), text.clone()));
         text
     }
 }
@@ -183,11 +193,16 @@ fn cluster_snapshot(main: &Path, known: &[KnownReplica]) -> Value {
             let place =
                 (0..).zip(&addresses).find(|(_, own)| *own == address && name.generation == 0);
             let path = place.map(|(id, _)| replica_config(main, ReplicaId(id)));
+            let is_read_replica = config.read_replicas.contains(address);
             // Leave out the generation, because the peers' tables identify a replica by its number alone.
             let name = format!("{:?}", name.id);
             let address = address.clone();
             scope.spawn(move || match path {
-                Some(path) => replica_snapshot(&name, &path),
+                Some(path) => {
+                    let mut snapshot = replica_snapshot(&name, &path);
+                    snapshot["is_read_replica"] = json!(is_read_replica);
+                    snapshot
+                }
                 None => json!({ "name": name, "why": format!("runs outside of this command, at {address}") }),
             })
         };

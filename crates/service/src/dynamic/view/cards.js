@@ -1,4 +1,9 @@
 // Draws the state: a card for each replica and client, a row for each message. Marks the changes of the last step.
+// Also has the helpers with which the live view and the data page follow their server.
+
+const LATE_MS = 3000; // with the pause between two looks, a page reports a hung server within 4.5 s
+const TIMEOUT_MS = 12000; // longer than the server's own timeout, whose error says more
+const NO_ANSWER = 'The server does not answer.';
 
 /** An element with attributes and children; text is never parsed as markup. */
 export function el(tag, attributes = {}, ...children) {
@@ -11,7 +16,86 @@ export function el(tag, attributes = {}, ...children) {
   return element;
 }
 
-const same = (a, b) => JSON.stringify(a) === JSON.stringify(b);
+/** Changes a text only if it differs, so that a selection stays and a screen reader does not repeat it. */
+export function say(id, text) {
+  const element = document.getElementById(id);
+  if (element.textContent !== text) element.textContent = text;
+}
+
+/** Replaces the children of an element, but keeps unchanged nodes with their selection. It copies no listeners. */
+export function patch(parent, children) {
+  while (parent.childNodes.length > children.length) parent.lastChild.remove();
+  children.forEach((child, place) => {
+    const old = parent.childNodes[place];
+    if (!old) parent.append(child);
+    else if (old.isEqualNode(child)) return;
+    else if (old.nodeName !== child.nodeName || child instanceof Text) old.replaceWith(child);
+    else {
+      for (const name of old.getAttributeNames()) if (!child.hasAttribute(name)) old.removeAttribute(name);
+      for (const { name, value } of child.attributes) old.setAttribute(name, value);
+      patch(old, [...child.childNodes]);
+    }
+  });
+}
+
+/** Fetches a response with its whole body as `text`. Fails if the server is dead or hung. */
+export async function fetchText(url, { signal, ...options } = {}) {
+  const signals = [AbortSignal.timeout(TIMEOUT_MS), ...(signal ? [signal] : [])];
+  try {
+    const response = await fetch(url, { ...options, signal: AbortSignal.any(signals) });
+    return { ok: response.ok, status: response.status, headers: response.headers, text: await response.text() };
+  } catch (cause) {
+    throw new Error(NO_ANSWER, { cause });
+  }
+}
+
+/**
+ * Calls `look` with an abort signal again and again, while the page is visible. Returns a function that looks at once.
+ *
+ * While `look` fails or is late, the body has the class `unheard`, `#about` gives the reason, and `onUnheard` is
+ * called. A late look goes on, so that the page also works over a slow connection.
+ */
+export function poll(everyMs, look, onUnheard) {
+  let heardAt = Date.now(); // the end of the last successful look, or the start, because a look can show a part
+  let askedAt = null; // the start of the first look after that one
+  let problem = null;
+  let running = null;
+  let timer = null;
+
+  function report() {
+    const now = Date.now();
+    const reason = problem ?? (askedAt !== null && now - askedAt > LATE_MS ? NO_ANSWER : null);
+    document.body.classList.toggle('unheard', reason !== null);
+    if (reason === null) return;
+
+    const ageS = Math.floor((now - heardAt) / 1000);
+    say('about', `${reason.replace(/\.?\s*$/, '.')} Any data shown is over ${ageS} s old.`);
+    onUnheard();
+  }
+
+  async function lookNow() {
+    clearTimeout(timer);
+    running?.abort(); // Its late response must not replace a newer one.
+    running = new AbortController();
+    const { signal } = running;
+
+    askedAt ??= Date.now();
+    const failure = await look(signal).then(() => null, (error) => error.message);
+    if (signal.aborted) return;
+
+    problem = failure;
+    if (failure === null) [heardAt, askedAt] = [Date.now(), null];
+    report();
+    timer = setTimeout(() => document.hidden || lookNow(), everyMs);
+  }
+
+  document.addEventListener('visibilitychange', () => document.hidden || lookNow());
+  setInterval(report, 250);
+  lookNow();
+  return lookNow;
+}
+
+export const same = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 
 /** The mark of a change, with the previous value as its tooltip. */
 const dot = (was) => el('b', { class: 'mark', title: `was ${was}`, 'aria-label': `changed, was ${was}` }, '●');
