@@ -5,6 +5,7 @@
 
 import logging
 import os
+import sys
 import time
 
 import chinwag
@@ -14,6 +15,7 @@ from django.core.wsgi import get_wsgi_application
 from django.http import HttpResponse
 from django.shortcuts import redirect, render
 from django.urls import path
+from django.views import defaults
 from django.views.decorators.cache import cache_page
 from django.views.decorators.http import require_POST
 
@@ -94,6 +96,16 @@ def coupon(request):
     if cache.count(f"coupons/{request.META['REMOTE_ADDR']}", window=10) > 2:
         return HttpResponse("You can ask only twice in ten seconds.", status=429)
     return HttpResponse("Your next apple is free.")
+
+
+def handler500(request):
+    """Explains an error of the store. Django also calls this view if its middleware cannot save a session."""
+    error = sys.exc_info()[1]
+    if not isinstance(error, chinwag.Error):
+        return defaults.server_error(request)
+
+    context = {"site": SITE, "failure": error, "is_purchase": request.path == "/buy"}
+    return render(request, "shop.html", context, status=503)
 
 
 urlpatterns = [path("", home), *(path(view.__name__, view) for view in (login, logout, buy, prices, coupon))]
