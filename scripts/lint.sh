@@ -59,8 +59,8 @@ biome check --error-on-warnings "${web[@]}" || status=1
 shellcheck "${shell[@]}" || status=1
 # One file at a time, because scripts in different folders have the same names. The older ones have no types.
 for file in "${typed[@]}"; do
-  MYPYPATH=scripts/book:scripts/browser:clients/python mypy --strict --allow-untyped-calls --follow-imports=silent \
-    --no-error-summary --cache-dir "$tools/cache" "$file" || status=1
+  MYPYPATH=scripts/book:scripts/browser:clients/python:tools/bench mypy --strict --allow-untyped-calls \
+    --follow-imports=silent --no-error-summary --cache-dir "$tools/cache" "$file" || status=1
 done
 [[ $status == 0 ]] || echo "The linters have failed. \`$0 --write\` corrects the formatting." >&2
 exit "$status"

@@ -5,9 +5,9 @@ import statistics
 import types
 from collections.abc import Iterator
 
-from .loopback import SAMPLES
-from .servers import Bench, Chinwag, Etcd, Server
-from .table import Row
+from benchmarks.loopback import SAMPLES
+from benchmarks.servers import Bench, Chinwag, Etcd, Server
+from benchmarks.table import Row
 
 # Short samples at low rates would have too few updates.
 UPDATES_MIN = 60

@@ -518,7 +518,7 @@ fn print_changes(
 
     let is_prefix =
         service.table.is::<Store>() && matches!(query.get::<Store>(), StoreQuery::Changes(_));
-    let (mut has_begun, mut is_interrupted) = (false, false);
+    let (mut has_begun, mut is_interrupted, mut is_loading) = (false, false, false);
     while !stop.load(Ordering::Relaxed) && !output::has_ended() {
         let notification = match client.next_notification(STOP_POLL) {
             Ok(Some(notification)) => notification,
@@ -554,6 +554,12 @@ fn print_changes(
             continue;
         }
 
+        if is_prefix && !is_connectivity && is_loading == notification.cursor.is_complete() {
+            is_loading = !is_loading;
+            let state =
+                if is_loading { "incomplete until further keys arrive" } else { "complete" };
+            eprintln!("{}: the copy is {state}", program_name());
+        }
         if let Some(remark) = remark_on(notification.kind) {
             eprintln!("{}: {remark}", program_name());
         }

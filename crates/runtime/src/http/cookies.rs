@@ -16,13 +16,13 @@ use std::{
     hash::{BuildHasher, RandomState},
     sync::{
         LazyLock,
-        atomic::{AtomicU8, Ordering},
+        atomic::{AtomicU32, Ordering},
     },
 };
 
 /// How many concurrent responses of one server get different cookies. A browser has six connections for
-/// HTTP/1.1, and the slots of three servers take 3 KiB of the 8 that nginx allows for a header.
-pub const SLOTS: u8 = 8;
+/// HTTP/1.1. A generation at three servers takes 2 KiB of the 8 that nginx allows for a header.
+pub const SLOTS: u8 = 6;
 
 /// How many cookies one response deletes, so that its head fits into the 4 KiB of nginx.
 const DELETIONS_MAX: usize = 24;
@@ -34,7 +34,7 @@ const RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
 const COUNTERS: usize = 1 << 14;
 
 /// The next slot of each browser and generation, by their hash.
-static NEXT_SLOTS: [AtomicU8; COUNTERS] = [const { AtomicU8::new(0) }; COUNTERS];
+static NEXT_SLOTS: [AtomicU32; COUNTERS] = [const { AtomicU32::new(0) }; COUNTERS];
 
 /// A random hash function, which also gives this server the part of the names that differs from others'.
 static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
@@ -70,8 +70,8 @@ impl Cookies {
         let latest = self.names.iter().filter_map(|name| self.generation_of(name)).max();
         let generation = latest.map_or(0, |latest| latest.wrapping_add(1));
         let counter = HASHER.hash_one((self.browser, generation)) as usize % COUNTERS;
-        let slot = NEXT_SLOTS[counter].fetch_add(1, Ordering::Relaxed) % SLOTS;
-        let server = HASHER.hash_one(()) as u32;
+        let slot = NEXT_SLOTS[counter].fetch_add(1, Ordering::Relaxed) % u32::from(SLOTS);
+        let server = HASHER.hash_one(()) as u16;
 
         self.delete(response);
         self.append(response, &format!("{}{generation}.{server:x}.{slot}={token}", self.prefix));

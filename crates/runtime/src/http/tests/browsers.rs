@@ -159,11 +159,11 @@ fn cookies_stay_few_and_keep_each_token_of_a_small_burst() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let mut jar = Jar::default();
 
-    for count in [40, 8, 40, 3, 1] {
+    for count in [40, 6, 40, 3, 1] {
         let tokens = jar.burst(&cluster, count);
 
-        assert_eq!(jar.0.len(), count.min(8));
-        assert!(count > 8 || tokens.iter().all(|token| jar.0.values().any(|own| own == token)));
+        assert_eq!(jar.0.len(), count.min(6));
+        assert!(count > 6 || tokens.iter().all(|token| jar.0.values().any(|own| own == token)));
     }
 }
 
