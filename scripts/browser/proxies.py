@@ -138,6 +138,25 @@ def python_client(api, direct, broken):
     print("ok Python through nginx: a path, a watch, odd keys, large values, error pages")
 
 
+def keys_in_paths(api: str, direct: str) -> None:
+    """nginx would normalise each of these paths to that of another key."""
+    keys = {"p//x": "p//x", "p/a/../b": "p/a/../b", "p%2F%2Fy": "p//y", "p/%252F%3F+%20": "p/%2F?+ "}
+    headers = {"Authorization": f"Bearer {FULL_TOKEN}"}
+
+    for path, key in keys.items():
+        DIRECT.open(urllib.request.Request(f"{api}/v1/kv/{path}", key.encode(), headers, method="PUT"), timeout=TIMEOUT)
+
+    client = Client(direct)
+    client.get("p", fresh=True)
+    stored = dict(client.entries("p"))
+    assert stored == {key: [key] for key in keys.values()}, stored
+    request = urllib.request.Request(f"{api}/v1/kv/p//x?raw=true", headers=headers)
+    assert DIRECT.open(request, timeout=TIMEOUT).read() == b"p//x"
+    assert status_of(api.replace("/db", "/other/../db/readyz")) == 400
+    client.delete_prefix("p")
+    print("ok nginx passes on the key in a path unchanged")
+
+
 def page_of_another_origin(page, api, direct):
     values = run(page, api, f"""const found = [];
         for (const key of {json.dumps(ODD_KEYS)}) {{
@@ -482,6 +501,7 @@ def main():
         assert status_of(f"{api}/v1/kv") == 401
         print("ok the health check needs no token")
         python_client(api, direct, f"http://{broken}")
+        keys_in_paths(api, direct)
 
         page = Chromium(chromium)
         servers.callback(page.close)
