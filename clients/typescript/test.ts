@@ -55,6 +55,13 @@ assert.deepEqual(
 );
 await assert.rejects(client.getCounter("js/sum"), RangeError);
 
+// Bytes are encoded in chunks, and none is lost at their borders.
+for (const length of [0, 8191, 8192, 8193, 1 << 20]) {
+  const bytes = Uint8Array.from({ length }, (_, index) => index % 251);
+  await client.put("js/chunks", bytes);
+  assert.deepEqual(await client.get("js/chunks"), { bytes });
+}
+
 // A request that is too large and a read of another type have their codes.
 const large = "x".repeat(30_000_000);
 await assert.rejects(client.put("js/large", large), { code: "request_too_large", mayTakeEffect: false });

@@ -85,7 +85,13 @@ function isSameValue(one, other) {
     const [bytes, otherBytes] = [one.bytes, other.bytes];
     if (!bytes || !otherBytes)
         return JSON.stringify(one) === JSON.stringify(other);
-    return bytes.length === otherBytes.length && bytes.every((byte, index) => byte === otherBytes[index]);
+    if (bytes.length !== otherBytes.length)
+        return false;
+    for (let index = 0; index < bytes.length; index++) {
+        if (bytes[index] !== otherBytes[index])
+            return false;
+    }
+    return true;
 }
 /** Takes apart the JSON of an enum, which is `"kind"` or `{ kind: content }`. */
 function variantOf(json) {

@@ -5,6 +5,9 @@ import { checkText, invalid, isPlainObject } from "./arguments.js";
 /** The deepest nesting in a request, which is also the server's limit. An object with a cycle exceeds it. */
 const DEPTH_MAX = 128;
 
+/** How many bytes one call converts to characters. Each is an argument, and engines limit their number. */
+const CHUNK_BYTES = 8192;
+
 /**
  * Returns JSON, and refuses everything that `JSON.stringify` would drop or change. A BigInt becomes a number,
  * and a Uint8Array in the property `bytes` becomes Base64.
@@ -23,11 +26,20 @@ export function parseJson<T>(text: string): T | null {
 }
 
 export function fromBase64(text: string): Uint8Array {
-  return Uint8Array.from(atob(text), (char) => char.charCodeAt(0));
+  const characters = atob(text);
+  const bytes = new Uint8Array(characters.length);
+  // A callback for each byte, as in `Uint8Array.from`, costs ten times as much.
+  for (let index = 0; index < bytes.length; index++) bytes[index] = characters.charCodeAt(index);
+  return bytes;
 }
 
 function toBase64(bytes: Uint8Array): string {
-  return btoa(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(""));
+  let characters = "";
+  for (let start = 0; start < bytes.length; start += CHUNK_BYTES) {
+    // Spreading the chunk would call its iterator for each byte.
+    characters += Reflect.apply(String.fromCharCode, null, bytes.subarray(start, start + CHUNK_BYTES));
+  }
+  return btoa(characters);
 }
 
 function encode(value: unknown, property: string, depth: number): string {

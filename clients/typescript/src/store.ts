@@ -114,7 +114,12 @@ export function isSameItem(one: Item, other: Item): boolean {
 function isSameValue(one: Value, other: Value): boolean {
   const [bytes, otherBytes] = [one.bytes, other.bytes];
   if (!bytes || !otherBytes) return JSON.stringify(one) === JSON.stringify(other);
-  return bytes.length === otherBytes.length && bytes.every((byte, index) => byte === otherBytes[index]);
+  if (bytes.length !== otherBytes.length) return false;
+
+  for (let index = 0; index < bytes.length; index++) {
+    if (bytes[index] !== otherBytes[index]) return false;
+  }
+  return true;
 }
 
 /** Takes apart the JSON of an enum, which is `"kind"` or `{ kind: content }`. */
