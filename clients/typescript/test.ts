@@ -1,5 +1,6 @@
 // Tests the parts of the JavaScript client that other clients lack. The argument is the URL of a store.
 import assert from "node:assert/strict";
+import { subscribe } from "node:diagnostics_channel";
 import { Client, DeclinedError } from "chinwag";
 
 // A wait that never ends fails the test.
@@ -113,6 +114,20 @@ const paused = client.withLock("js/lock", long, (lock) => {
 });
 await assert.rejects(paused, { code: "lock_lost" });
 assert(wasLost);
+
+// Only the first eight waiters watch their queue, and the others still get their turn.
+let watches = 0;
+subscribe("undici:request:create", (message) => {
+  if ((message as { request: { path: string } }).request.path.startsWith("/v1/watch")) watches++;
+});
+const holder = await client.lock("js/queue", long);
+const waiters = Array.from({ length: 20 }, () => client.withLock("js/queue", long, () => {}));
+const hasWaiters = async () => (await client.lookup("js/queue")).values.length > waiters.length;
+while (!(await hasWaiters()) || watches < 8);
+await client.get("js/queue", { fresh: true });
+assert.equal(watches, 8);
+await holder.release();
+await Promise.all(waiters);
 
 // `close` ends the wait for an event.
 const watch = client.watch({ key: "js/none" });

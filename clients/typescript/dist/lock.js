@@ -21,6 +21,12 @@ const WAITER_TTL_MS_MAX = 10_000;
 const BACKOFF_MS_MAX = 1_000;
 /** How long a waiter delays its error for leaving the queue, if the cluster may not be answering. */
 const LEAVE_WAIT_MS = 500;
+/** A waiter further back in the queue than this polls, because most changes do not concern it. */
+const WATCHED_PLACES = 8;
+/** How many waiters of a cluster's clients may watch their queue, which takes a connection each. */
+const WATCHERS_MAX = 32;
+/** The waiters that watch their queue. The others poll. */
+const watchersByCluster = new WeakMap();
 export class Lease {
     holder = `${globalThis.location?.host ?? `pid ${globalThis.process?.pid}`} ${randomName()}`;
     fence = 0;
@@ -46,6 +52,8 @@ export class Lease {
     #sentAt = -Infinity;
     /** How many requests to join the queue or to renew were sent, including retries. */
     #requests = 0;
+    /** The index of this object in the queue at the last read, or -1 if it had no place. */
+    #place = -1;
     #isFenceCertain = false;
     #wasConfirmedLate = false;
     #release;
@@ -121,10 +129,7 @@ export class Lease {
         void this.#keepRenewing().then(stopListening);
     }
     async #waitForTurn(deadline, signal) {
-        // An event can be older than our last renewal, so it only prompts us to read the queue again.
-        const selection = { key: this.#key };
-        const events = closable((closed) => follow(this.#session, selection, "lock waiters", closed), signal);
-        let nextEvent;
+        const watch = new QueueWatch(this.#session, this.#key, signal);
         let backoffMs = RETRY_PAUSE_MS;
         try {
             while (true) {
@@ -147,15 +152,12 @@ export class Lease {
                 }
                 if (now() >= deadline)
                     throw new LockHeldError("lock_held", `${this.#name} is taken: wait longer`);
-                nextEvent ??= events.next();
-                const event = await within(Math.min(deadline, this.#renewalAt()) - now(), nextEvent, signal);
-                if (event)
-                    nextEvent = undefined;
+                await watch.wait(this.#place, Math.min(deadline, this.#renewalAt()));
                 signal?.throwIfAborted();
             }
         }
         finally {
-            events.close();
+            watch.close();
         }
     }
     /**
@@ -170,6 +172,7 @@ export class Lease {
             await this.#join(options);
         const queue = await this.#queue(options);
         const place = queue.findIndex((value) => value.text === this.holder);
+        this.#place = place;
         if (place > 0)
             return "taken";
         if (place === 0) {
@@ -298,5 +301,37 @@ export class Lease {
     }
     #lose() {
         this.#end.abort(this.#lossError());
+    }
+}
+/** Tells a waiter when it should read its queue again. */
+class QueueWatch {
+    #watchers;
+    #signal;
+    /** An event can be older than the waiter's last renewal, so its content is of no use. */
+    #events;
+    #nextEvent;
+    constructor(session, key, signal) {
+        this.#watchers = watchersByCluster.get(session.cluster) ?? new Set();
+        watchersByCluster.set(session.cluster, this.#watchers);
+        this.#signal = signal;
+        this.#events = closable((closed) => follow(session, { key }, "lock waiters", closed), signal);
+    }
+    /** Returns when the queue may have changed for a waiter at this place, and at the latest at `until`. */
+    async wait(place, until) {
+        const isNearFront = place >= 0 && place <= WATCHED_PLACES;
+        if (isNearFront && this.#watchers.size < WATCHERS_MAX)
+            this.#watchers.add(this);
+        if (!isNearFront || !this.#watchers.has(this)) {
+            const pauseMs = RETRY_PAUSE_MS * (1 + place / WATCHED_PLACES);
+            return sleep(Math.min(pauseMs, until - now()), this.#signal);
+        }
+        this.#nextEvent ??= this.#events.next();
+        const event = await within(until - now(), this.#nextEvent, this.#signal);
+        if (event)
+            this.#nextEvent = undefined;
+    }
+    close() {
+        this.#events.close();
+        this.#watchers.delete(this);
     }
 }

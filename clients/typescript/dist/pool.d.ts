@@ -13,7 +13,7 @@ declare const CONNECTIONS_MAX: {
     /** Renewals and releases of held locks. */
     leases: number;
     watches: number;
-    /** Watches that wake the waiters of locks. Without one, a waiter sees its turn at its next renewal. */
+    /** Watches that wake the waiters of locks. lock.ts uses fewer, and lets the other waiters poll. */
     "lock waiters": number;
 };
 export type Purpose = keyof typeof CONNECTIONS_MAX;

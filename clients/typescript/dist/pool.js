@@ -14,7 +14,7 @@ const CONNECTIONS_MAX = {
     /** Renewals and releases of held locks. */
     leases: 64,
     watches: 512,
-    /** Watches that wake the waiters of locks. Without one, a waiter sees its turn at its next renewal. */
+    /** Watches that wake the waiters of locks. lock.ts uses fewer, and lets the other waiters poll. */
     "lock waiters": 128,
 };
 /**

@@ -6,6 +6,7 @@
 
 import { checkArray, checkOptions, checkText } from "./arguments.js";
 import { CONSENSUS_TIMEOUT_MS } from "./attempt.js";
+import type { Cluster } from "./cluster.js";
 import {
   ChinwagError,
   DeclinedError,
@@ -23,7 +24,7 @@ import type { Session } from "./session.js";
 import { conditionsOf, putOf, type RawValue } from "./store.js";
 import { closable, follow } from "./subscription.js";
 import { now, sleep, within } from "./time.js";
-import type { Lock, Receipt } from "./types.js";
+import type { Events, Lock, Receipt } from "./types.js";
 import { sendUpdate } from "./update.js";
 import type { Writer } from "./writer.js";
 
@@ -35,6 +36,15 @@ const BACKOFF_MS_MAX = 1_000;
 
 /** How long a waiter delays its error for leaving the queue, if the cluster may not be answering. */
 const LEAVE_WAIT_MS = 500;
+
+/** A waiter further back in the queue than this polls, because most changes do not concern it. */
+const WATCHED_PLACES = 8;
+
+/** How many waiters of a cluster's clients may watch their queue, which takes a connection each. */
+const WATCHERS_MAX = 32;
+
+/** The waiters that watch their queue. The others poll. */
+const watchersByCluster = new WeakMap<Cluster, Set<QueueWatch>>();
 
 type LockOutcome = { lock?: { fence: string } } | undefined;
 
@@ -64,6 +74,8 @@ export class Lease implements Lock {
   #sentAt = -Infinity;
   /** How many requests to join the queue or to renew were sent, including retries. */
   #requests = 0;
+  /** The index of this object in the queue at the last read, or -1 if it had no place. */
+  #place = -1;
   #isFenceCertain = false;
   #wasConfirmedLate = false;
   #release: Promise<void> | undefined;
@@ -146,10 +158,7 @@ export class Lease implements Lock {
   }
 
   async #waitForTurn(deadline: number, signal?: AbortSignal): Promise<void> {
-    // An event can be older than our last renewal, so it only prompts us to read the queue again.
-    const selection = { key: this.#key };
-    const events = closable((closed) => follow(this.#session, selection, "lock waiters", closed), signal);
-    let nextEvent: Promise<unknown> | undefined;
+    const watch = new QueueWatch(this.#session, this.#key, signal);
     let backoffMs = RETRY_PAUSE_MS;
 
     try {
@@ -170,13 +179,11 @@ export class Lease implements Lock {
         }
         if (now() >= deadline) throw new LockHeldError("lock_held", `${this.#name} is taken: wait longer`);
 
-        nextEvent ??= events.next();
-        const event = await within(Math.min(deadline, this.#renewalAt()) - now(), nextEvent, signal);
-        if (event) nextEvent = undefined;
+        await watch.wait(this.#place, Math.min(deadline, this.#renewalAt()));
         signal?.throwIfAborted();
       }
     } finally {
-      events.close();
+      watch.close();
     }
   }
 
@@ -192,6 +199,7 @@ export class Lease implements Lock {
     if (now() >= this.#renewalAt()) await this.#join(options);
     const queue = await this.#queue(options);
     const place = queue.findIndex((value) => value.text === this.holder);
+    this.#place = place;
     if (place > 0) return "taken";
 
     if (place === 0) {
@@ -330,5 +338,41 @@ export class Lease implements Lock {
 
   #lose(): void {
     this.#end.abort(this.#lossError());
+  }
+}
+
+/** Tells a waiter when it should read its queue again. */
+class QueueWatch {
+  readonly #watchers: Set<QueueWatch>;
+  readonly #signal: AbortSignal | undefined;
+  /** An event can be older than the waiter's last renewal, so its content is of no use. */
+  readonly #events: Events<unknown>;
+  #nextEvent: Promise<unknown> | undefined;
+
+  constructor(session: Session, key: string, signal?: AbortSignal) {
+    this.#watchers = watchersByCluster.get(session.cluster) ?? new Set();
+    watchersByCluster.set(session.cluster, this.#watchers);
+    this.#signal = signal;
+    this.#events = closable((closed) => follow(session, { key }, "lock waiters", closed), signal);
+  }
+
+  /** Returns when the queue may have changed for a waiter at this place, and at the latest at `until`. */
+  async wait(place: number, until: number): Promise<void> {
+    const isNearFront = place >= 0 && place <= WATCHED_PLACES;
+    if (isNearFront && this.#watchers.size < WATCHERS_MAX) this.#watchers.add(this);
+
+    if (!isNearFront || !this.#watchers.has(this)) {
+      const pauseMs = RETRY_PAUSE_MS * (1 + place / WATCHED_PLACES);
+      return sleep(Math.min(pauseMs, until - now()), this.#signal);
+    }
+
+    this.#nextEvent ??= this.#events.next();
+    const event = await within(until - now(), this.#nextEvent, this.#signal);
+    if (event) this.#nextEvent = undefined;
+  }
+
+  close(): void {
+    this.#events.close();
+    this.#watchers.delete(this);
   }
 }
