@@ -93,7 +93,7 @@ example() {
 }
 
 # The copies find the installed packages, and not the sources beside the originals.
-cp "$tests"/clients/python/test{,_concurrency,_django}.py "$work/"
+cp "$tests"/clients/python/test*.py "$work/"
 example python >"$work/example.py"
 # This test looks at the inside of its own client, which any release may change.
 if [[ -z $released ]]; then
@@ -102,8 +102,12 @@ if [[ -z $released ]]; then
     concurrent+=" $!"
   done
 fi
-(cd python && "$work/venv/bin/mypy" --strict --cache-dir "$work/mypy" chinwag "$work/test.py" "$work/example.py")
+typed=("$work/test.py" "$work/example.py")
+[[ -n $released ]] || typed+=("$work/test_queries.py")
+(cd python && "$work/venv/bin/mypy" --strict --cache-dir "$work/mypy" chinwag "${typed[@]}")
 "$work/venv/bin/python" "$work/test.py" "$url"
+# A released test knows no later query, and would report it as missing.
+[[ -n $released ]] || "$work/venv/bin/python" "$work/test_queries.py" "$url" "$tests"
 "$work/venv/bin/python" "$work/example.py" | grep complete
 for process in $concurrent; do
   wait "$process"
@@ -116,6 +120,7 @@ example typescript >"$work/js/example.js"
 node "$work/js/test-connections.js" &
 concurrent=$!
 node "$work/js/test.js" "$url"
+[[ -n $released ]] || node "$work/js/test-queries.js" "$url"
 node "$work/js/example.js" | grep doors/front
 
 # Only the source package of Django has its tests.

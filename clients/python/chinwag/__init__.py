@@ -9,7 +9,7 @@
 `subscribe` take its requests as JSON. The other methods are for the store `kv`.
 """
 
-from ._blocking import Client as Client, Lock as Lock
+from ._blocking import Client as Client, Lock as Lock, Pages as Pages
 from ._client import AsyncClient as AsyncClient
 from ._errors import (
     Declined as Declined,
@@ -22,14 +22,17 @@ from ._errors import (
     Unavailable as Unavailable,
 )
 from ._lock import AsyncLock as AsyncLock
+from ._pages import AsyncPages as AsyncPages
 from ._types import (
     Change as Change,
     Condition as Condition,
+    ElementsEvent as ElementsEvent,
     Entry as Entry,
     Event as Event,
     Item as Item,
+    Part as Part,
     Receipt as Receipt,
     Replica as Replica,
     TooLarge as TooLarge,
 )
-from ._watch import Subscription as Subscription, Watch as Watch
+from ._watch import ElementsWatch as ElementsWatch, Subscription as Subscription, Watch as Watch

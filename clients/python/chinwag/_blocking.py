@@ -5,12 +5,13 @@ Each method runs the coroutine of the asynchronous class with the blocking trans
 
 import copy
 import os
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar
 
 from ._client import AsyncClient
 from ._lock import AsyncLock
+from ._pages import AsyncPages
 from ._sockets import sockets
 from ._transport import Transport, finish
 from ._writes import AsyncWrites
@@ -38,12 +39,32 @@ def _blocking(method: Method[P, Coroutine[Any, Any, T]]) -> Method[P, T]:
     return _forward(method, finish)
 
 
-def _iterating(method: Method[P, AsyncIterator[T]]) -> Method[P, Iterator[T]]:
-    return _forward(method, lambda source: iter(lambda: finish(_next(source)), None))
+class Pages(Generic[T]):
+    """An iterator that asks for one page after the other. Each page can come from a later state."""
+
+    def __init__(self, inner: AsyncPages[T]) -> None:
+        self._inner = inner
+
+    @property
+    def after(self) -> str | None:
+        """The `after` with which another call continues where `limit` has ended this one.
+
+        It is `None` if nothing follows. Raises `RuntimeError` unless the iteration has ended.
+        """
+        return self._inner.after
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> T:
+        try:
+            return finish(self._inner.__anext__())
+        except StopAsyncIteration:
+            raise StopIteration from None
 
 
-async def _next(source: AsyncIterator[T]) -> T | None:
-    return await anext(source, None)
+def _iterating(method: Method[P, AsyncPages[T]]) -> Method[P, Pages[T]]:
+    return _forward(method, Pages)
 
 
 class _Core(AsyncClient):
@@ -122,14 +143,20 @@ class Client(_Writes):
     get_set = _blocking(AsyncClient.get_set)
     get_map = _blocking(AsyncClient.get_map)
     get_list = _blocking(AsyncClient.get_list)
+    contains = _blocking(AsyncClient.contains)
+    get_field = _blocking(AsyncClient.get_field)
+    length = _blocking(AsyncClient.length)
+    keys = _iterating(AsyncClient.keys)
     scan = _iterating(AsyncClient.scan)
     entries = _iterating(AsyncClient.entries)
     elements = _iterating(AsyncClient.elements)
+    parts = _iterating(AsyncClient.parts)
     delete_all = _blocking(AsyncClient.delete_all)
     compare_and_set = _blocking(AsyncClient.compare_and_set)
     resolve = _blocking(AsyncClient.resolve)
     modify = _blocking(AsyncClient.modify)
     watch = _direct(AsyncClient.watch)
+    watch_elements = _direct(AsyncClient.watch_elements)
     close = _blocking(AsyncClient.close)
 
     @property

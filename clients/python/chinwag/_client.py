@@ -3,12 +3,22 @@
 import copy
 import os
 import random
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from time import monotonic
 from typing import Any, Self, TypeVar
 
 from ._errors import Declined, Error
 from ._lock import AsyncLock
+from ._pages import (
+    AsyncPages,
+    Page,
+    PagedQuery,
+    page_of_elements,
+    page_of_entries,
+    page_of_items,
+    page_of_keys,
+    page_of_parts,
+)
 from ._requests import PAUSE, Requests
 from ._servers import CALLS, ORDERED, Pool, Servers
 from ._session import Session
@@ -16,6 +26,7 @@ from ._transport import Transport
 from ._types import (
     Entry,
     Item,
+    Part,
     Receipt,
     Replica,
     TooLarge,
@@ -27,9 +38,10 @@ from ._types import (
     to_json,
 )
 from ._update import Update
-from ._watch import Subscription, Watch
+from ._watch import ElementsWatch, Subscription, Watch
 from ._writes import UNSET, AsyncWrites, has_ttl, operation
 
+T = TypeVar("T")
 V = TypeVar("V", bound=str | bytes)
 
 
@@ -154,50 +166,99 @@ class AsyncClient(AsyncWrites):
 
     async def get_counter(self, key: str, *, fresh: bool = False) -> int:
         """Returns a counter, or 0 for an absent key."""
-        return sum(await self._parts(key, int, fresh))
+        return sum(await self._values_of_type(key, int, fresh))
 
     async def get_set(self, key: str, *, fresh: bool = False) -> set[str]:
         """Returns the elements of a set."""
-        return {element for part in await self._parts(key, set, fresh) for element in part}
+        return {element for part in await self._values_of_type(key, set, fresh) for element in part}
 
     async def get_map(self, key: str, *, fresh: bool = False) -> dict[str, str]:
         """Returns the fields of a map."""
-        return {name: text for part in await self._parts(key, dict, fresh) for name, text in part.items()}
+        return {
+            name: text for part in await self._values_of_type(key, dict, fresh) for name, text in part.items()
+        }
 
     async def get_list(self, key: str, *, fresh: bool = False) -> list[tuple[Any, str]]:
         """Returns the place and the text of each element of a list. `pull` takes the place."""
-        return [element for part in await self._parts(key, list, fresh) for element in part]
+        return [element for part in await self._values_of_type(key, list, fresh) for element in part]
 
-    async def scan(self, prefix: str = "") -> AsyncIterator[Item]:
-        """Yields all keys that begin with `prefix`. Each page can come from a later state."""
-        session, selection = self._session, texts(prefix=prefix)
-        while True:
-            page = await self.query({"scan": selection})
-            for item in page["items"]:
-                yield decode_item(item)
+    async def contains(self, key: str, element: str, *, fresh: bool = False) -> bool:
+        """Returns whether the set of a key has this element."""
+        values = await self._element(key, checked("element", element, str), fresh)
+        return any(isinstance(value, set) for value in values)
 
-            selection["after"] = page["next"]
-            if selection["after"] is None:
-                return
-            session.check()
+    async def get_field(self, key: str, field: str, *, fresh: bool = False) -> str | None:
+        """Returns one field of the map of a key, or `None`."""
+        values = await self._element(key, checked("field", field, str), fresh)
+        return next((value[field] for value in values if isinstance(value, dict)), None)
 
-    async def entries(self, prefix: str = "") -> AsyncIterator[tuple[str, list[Any]]]:
+    async def length(self, key: str, *, fresh: bool = False) -> int:
+        """Returns the number of elements of the set, map or list of a key."""
+        return int((await self.query({"length": checked("key", key, str)}, fresh=fresh))["length"])
+
+    def keys(
+        self,
+        prefix: str = "",
+        *,
+        limit: int | None = None,
+        after: str | None = None,
+        backward: bool = False,
+        fresh: bool = False,
+    ) -> AsyncPages[str]:
+        """Yields the keys that begin with `prefix`, without reading their values. `scan` has the options."""
+        query = PagedQuery("keys", texts(prefix=prefix), limit, after, backward)
+        return self._pages(query, page_of_keys, fresh)
+
+    def scan(
+        self,
+        prefix: str = "",
+        *,
+        limit: int | None = None,
+        after: str | None = None,
+        backward: bool = False,
+        fresh: bool = False,
+    ) -> AsyncPages[Item]:
+        """Yields the keys that begin with `prefix`, with their values and versions.
+
+        It yields at most `limit` keys, which follow the key `after`. The order is ascending, or descending
+        with `backward`. Each page can come from a later state.
+        """
+        query = PagedQuery("scan", texts(prefix=prefix), limit, after, backward)
+        return self._pages(query, page_of_items, fresh)
+
+    def entries(
+        self,
+        prefix: str = "",
+        *,
+        limit: int | None = None,
+        after: str | None = None,
+        backward: bool = False,
+        fresh: bool = False,
+    ) -> AsyncPages[tuple[str, list[Any]]]:
         """Yields the key and the values of each item of `scan`."""
-        async for item in self.scan(prefix):
-            yield item.key, item.values
+        query = PagedQuery("scan", texts(prefix=prefix), limit, after, backward)
+        return self._pages(query, page_of_entries, fresh)
 
-    async def elements(self, key: str) -> AsyncIterator[Any]:
-        """Yields the set, map or list of a key in pages. Each page has the form of a value of `get`."""
-        session, selection = self._session, texts(key=key)
-        while True:
-            page = (await self.query({"elements": selection}))["elements"]
-            for part in decode_values(page["values"]):
-                yield part
+    def elements(
+        self,
+        key: str,
+        *,
+        limit: int | None = None,
+        after: str | None = None,
+        backward: bool = False,
+        fresh: bool = False,
+    ) -> AsyncPages[Any]:
+        """Yields the set, map or list of a key in pieces. Each has the form of a value of `get`.
 
-            if page["next"] is None:
-                return
-            session.check()
-            selection["after"] = page["next"]
+        Together they have at most `limit` elements. `after` is the `after` of an earlier result. With
+        `backward`, the last element comes first, and each field of a map is a piece of its own.
+        """
+        query = PagedQuery("elements", texts(key=key), limit, after, backward)
+        return self._pages(query, page_of_elements, fresh)
+
+    def parts(self, prefix: str = "", *, fresh: bool = False) -> AsyncPages[Part]:
+        """Yields all data under `prefix` with their deadlines, as for an export. Locks are left out."""
+        return self._pages(PagedQuery("parts", texts(prefix=prefix)), page_of_parts, fresh)
 
     async def delete_all(self) -> Receipt:
         """Deletes all keys of the store."""
@@ -293,6 +354,21 @@ class AsyncClient(AsyncWrites):
         query = {"read": [checked("key", key, str)] if keys is None else list_of("keys", keys, str)}
         return Watch(self._session, {"query": to_json(query).decode()}, on_isolated)
 
+    def watch_elements(
+        self,
+        key: str,
+        *,
+        limit: int | None = None,
+        backward: bool = False,
+        on_isolated: Callable[[bool], object] | None = None,
+    ) -> ElementsWatch:
+        """Follows the first `limit` elements of a set, map or list, or the last ones with `backward`.
+
+        An event has one page, which ends early at about 32 KiB. Its `after` lets `elements` read on.
+        """
+        query = PagedQuery("elements", texts(key=key), limit, None, backward).to_query()
+        return ElementsWatch(self._session, {"query": to_json(query).decode()}, None, on_isolated)
+
     async def close(self) -> None:
         """Does nothing, because all clients of a process or event loop share their connections."""
 
@@ -314,6 +390,16 @@ class AsyncClient(AsyncWrites):
         requests = self._requests(ORDERED if checked("fresh", fresh, bool) else CALLS)
         return await requests.query(to_json(query), fresh)
 
+    def _pages(self, query: PagedQuery, decode: Callable[[Any], Page[T]], fresh: bool) -> AsyncPages[T]:
+        if query.after is not None:
+            checked("after", query.after, str)
+        return AsyncPages(lambda: self._session, lambda page: self.query(page, fresh=fresh), query, decode)
+
+    async def _element(self, key: str, name: str, fresh: bool) -> list[Any]:
+        """Returns the set and the map of a key that have this name, each with nothing else in it."""
+        answer = await self.query({"element": texts(key=key, name=name)}, fresh=fresh)
+        return decode_values(answer["values"])
+
     async def _lookup_whole(self, key: str) -> Entry:
         """Looks up a key whose values the caller is about to replace.
 
@@ -325,7 +411,7 @@ class AsyncClient(AsyncWrites):
             raise Error("answer_too_large", f"the values of key {key!r} exceed one answer: {remedy}")
         return entry
 
-    async def _parts(self, key: str, kind: type, fresh: bool) -> list[Any]:
+    async def _values_of_type(self, key: str, kind: type, fresh: bool) -> list[Any]:
         """Returns a key's values of one type. A collection that exceeds one answer is returned in parts."""
         values = decode_values(
             (await self.query({"lookup": checked("key", key, str)}, fresh=fresh))["values"]

@@ -103,6 +103,21 @@ class Connected(TypedDict):
 Event = Changed | Absent | Complete | Reloading | Disconnected | Connected
 
 
+class ElementsChanged(TypedDict):
+    """The present state of the elements that `watch_elements` follows."""
+
+    kind: Literal["changed"]
+    #: The values that `elements` would yield for its first page.
+    values: list[Any]
+    #: The number of all elements of the key.
+    length: int
+    #: The `after` with which `elements` reads the remaining ones, or `None` if there are none.
+    after: str | None
+
+
+ElementsEvent = ElementsChanged | Disconnected | Connected
+
+
 @dataclass(frozen=True)
 class Receipt:
     """The acknowledgement of an update."""
@@ -139,6 +154,18 @@ class Entry:
 
 
 @dataclass(frozen=True)
+class Part:
+    """A text, bytes, an addition to a counter, or adjacent elements of a key that expire together."""
+
+    key: str
+    value: Any
+    #: The time to live with which the part was written, in seconds.
+    ttl: float | None
+    #: The time at which the part expires, in seconds since 1970.
+    expires: float | None
+
+
+@dataclass(frozen=True)
 class Replica:
     """A replica, as another one sees it."""
 
@@ -170,8 +197,16 @@ _DECODERS: dict[str, Callable[[Any], Any]] = {
 
 
 def decode_item(item: dict[str, Any]) -> Item:
-    ttl = None if item["ttl_ms"] is None else int(item["ttl_ms"]) / 1000
-    return Item(item["key"], decode_values(item["values"]), item["version"], ttl)
+    return Item(item["key"], decode_values(item["values"]), item["version"], _from_ms(item["ttl_ms"]))
+
+
+def decode_part(part: dict[str, Any]) -> Part:
+    [value] = decode_values([part["value"]])
+    return Part(part["key"], value, _from_ms(part["ttl_ms"]), _from_ms(part["expires_ms"]))
+
+
+def _from_ms(ms: str | None) -> float | None:
+    return None if ms is None else int(ms) / 1000
 
 
 def decode_values(values: list[dict[str, Any]]) -> list[Any]:

@@ -11,12 +11,13 @@ from typing import Any, Generic, Self, TypeVar, cast
 
 from ._errors import Error
 from ._follower import Follower
+from ._pages import page_of_elements
 from ._process import process
 from ._requests import Cancelled, Requests
 from ._session import Session
 from ._sockets import sockets
 from ._transport import Transport, finish
-from ._types import Changed, Event, Item, checked, decode_item
+from ._types import Changed, ElementsChanged, ElementsEvent, Event, Item, checked, decode_item
 
 E = TypeVar("E")
 
@@ -162,6 +163,22 @@ class Subscription(_Stream[dict[str, Any]]):
 
     A notification of the kind `progress` only advances the cursor, and its `answer` is `None`.
     """
+
+
+class ElementsWatch(_Stream[ElementsEvent]):
+    """Yields one page of a key's elements now, and whenever the page or the number of elements changes."""
+
+    _previous: ElementsChanged | None = None
+
+    def _events(self, notification: Any) -> Iterator[ElementsEvent]:
+        if (answer := notification["answer"]) is None:  # `progress` only advances the cursor.
+            return
+
+        page, length = page_of_elements(answer), int(answer["elements"]["total"])
+        event = ElementsChanged(kind="changed", values=page.values, length=length, after=page.next)
+        if event != self._previous:
+            self._previous = event
+            yield deepcopy(event)
 
 
 class Watch(_Stream[Event]):

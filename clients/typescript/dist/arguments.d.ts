@@ -3,6 +3,11 @@ interface Rule {
     test(value: unknown): boolean;
 }
 declare const OPTIONS: {
+    after: {
+        expected: string;
+        test: (value: unknown) => value is string | null;
+    };
+    backward: Rule;
     conditions: {
         expected: string;
         test: (arg: any) => arg is any[];
@@ -15,6 +20,7 @@ declare const OPTIONS: {
         expected: string;
         test: (value: unknown) => boolean;
     };
+    limit: Rule;
     serviceVersion: Rule;
     session: {
         expected: string;

@@ -9,12 +9,15 @@ const ASCII = {
     test: (value) => typeof value === "string" && /^[ -~]+$/.test(value),
 };
 const OPTIONS = {
+    after: { expected: "a text or null", test: (value) => value === null || typeof value === "string" },
+    backward: FLAG,
     conditions: { expected: "an array", test: Array.isArray },
     context: ASCII,
     failFast: FLAG,
     fresh: FLAG,
     ifAbsent: FLAG,
     ifVersion: { expected: "a version. For a new key, use ifAbsent", test: ASCII.test },
+    limit: COUNT,
     serviceVersion: COUNT,
     session: {
         expected: "the property session of a client",

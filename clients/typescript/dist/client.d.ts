@@ -1,4 +1,4 @@
-import type { Change, ClientOptions, Condition, Contact, Entry, Events, ExpiryOptions, Item, Lock, LockOptions, Notification, PutOptions, ReadOptions, Receipt, ReplicaState, SessionOptions, Value, Watch, WatchSelection, WriteOptions } from "./types.js";
+import type { Change, ClientOptions, Condition, Contact, ElementsEvent, Entry, Events, ExpiryOptions, Item, Lock, LockOptions, Notification, PageOptions, Pages, Part, PutOptions, ReadOptions, Receipt, ReplicaState, SessionOptions, Value, Watch, WatchSelection, WriteOptions } from "./types.js";
 /**
  * A session: at every replica, it reads its own writes and never goes back in time.
  *
@@ -40,12 +40,25 @@ export declare class Client {
      * enough, this fails with `answer_too_large`.
      */
     read(keys: string[], options?: ReadOptions): Promise<Map<string, Item>>;
-    /** Yields the keys that begin with `prefix`, which can be empty. Each page can come from a later state. */
-    scan(prefix: string, options?: ReadOptions): AsyncGenerator<Item, void>;
+    /** Returns whether the set of a key has this element. */
+    contains(key: string, element: string, options?: ReadOptions): Promise<boolean>;
+    /** Returns one field of the map of a key, if it has that field. */
+    getField(key: string, field: string, options?: ReadOptions): Promise<string | undefined>;
+    /** Returns the number of elements of the set, map or list of a key. */
+    length(key: string, options?: ReadOptions): Promise<number>;
+    /** Yields the keys that begin with `prefix`, which can be empty, without reading their values. */
+    keys(prefix: string, options?: PageOptions): Pages<string>;
+    /** Yields the keys that begin with `prefix`, which can be empty, with their values and versions. */
+    scan(prefix: string, options?: PageOptions): Pages<Item>;
     /** Yields the key and the values of each item of `scan`. */
-    entries(prefix: string, options?: ReadOptions): AsyncGenerator<[string, Value[]], void>;
-    /** Yields the set, map or list of a key in pages. Each page can come from a later state. */
-    elements(key: string, options?: ReadOptions): AsyncGenerator<Value, void>;
+    entries(prefix: string, options?: PageOptions): Pages<[string, Value[]]>;
+    /**
+     * Yields the set, map or list of a key in pieces. With `backward`, the last element comes first, and each
+     * field of a map is a piece of its own.
+     */
+    elements(key: string, options?: PageOptions): Pages<Value>;
+    /** Yields all data under `prefix` with their deadlines, as an export needs them. Locks are left out. */
+    parts(prefix: string, options?: ReadOptions): Pages<Part>;
     /** Writes a text or bytes. */
     put(key: string, value: string | Uint8Array, options?: PutOptions & WriteOptions): Promise<Receipt>;
     /** Deletes a key. */
@@ -108,6 +121,13 @@ export declare class Client {
     watch(what: WatchSelection, options?: {
         signal?: AbortSignal;
     }): Watch;
+    /**
+     * Follows the first `limit` elements of a set, map or list, or the last ones with `backward`. An event has
+     * one page, which ends early at about 32 KiB.
+     */
+    watchElements(key: string, options?: Pick<PageOptions, "limit" | "backward"> & {
+        signal?: AbortSignal;
+    }): Events<ElementsEvent>;
     /** Yields the answer to a query now, and after each change. `since` continues after a `cursor`. */
     subscribe(query: object | string, options?: {
         since?: string;

@@ -4,6 +4,7 @@ import { Cluster } from "./cluster.js";
 import { ChinwagError, DeclinedError } from "./errors.js";
 import { toJson } from "./json.js";
 import { Lease } from "./lock.js";
+import { changesOfPage, checkPageOptions, pageOfElements, pageOfEntries, pageOfItems, pageOfKeys, pageOfParts, readPages, toQuery, } from "./pages.js";
 import { nullIfDeclined } from "./problems.js";
 import { askReplicas, sendQuery } from "./query.js";
 import { Session } from "./session.js";
@@ -83,34 +84,43 @@ export class Client {
         const { answer } = await this.#ask({ read }, options);
         return new Map(answer.items.map((item) => [item.key, decodeItem(item)]));
     }
-    /** Yields the keys that begin with `prefix`, which can be empty. Each page can come from a later state. */
-    async *scan(prefix, options) {
-        checkText(prefix, "prefix");
-        const session = this.#session;
-        let after = null;
-        do {
-            session.throwIfLost();
-            const page = await this.#ask({ scan: { prefix, after } }, options);
-            yield* page.answer.items.map(decodeItem);
-            after = page.next ?? null;
-        } while (after !== null);
+    /** Returns whether the set of a key has this element. */
+    async contains(key, element, options) {
+        const values = await this.#element(key, checkText(element, "element"), options);
+        return values.some((value) => value.set);
+    }
+    /** Returns one field of the map of a key, if it has that field. */
+    async getField(key, field, options) {
+        const values = await this.#element(key, checkText(field, "field"), options);
+        return values.find((value) => value.map)?.map?.[field];
+    }
+    /** Returns the number of elements of the set, map or list of a key. */
+    async length(key, options) {
+        const { answer } = await this.#ask({ length: checkText(key, "key") }, options);
+        return Number(answer.length);
+    }
+    /** Yields the keys that begin with `prefix`, which can be empty, without reading their values. */
+    keys(prefix, options = {}) {
+        return this.#pages("keys", checkTexts({ prefix }), checkPageOptions(options), pageOfKeys);
+    }
+    /** Yields the keys that begin with `prefix`, which can be empty, with their values and versions. */
+    scan(prefix, options = {}) {
+        return this.#pages("scan", checkTexts({ prefix }), checkPageOptions(options), pageOfItems);
     }
     /** Yields the key and the values of each item of `scan`. */
-    async *entries(prefix, options) {
-        for await (const { key, values } of this.scan(prefix, options))
-            yield [key, values];
+    entries(prefix, options = {}) {
+        return this.#pages("scan", checkTexts({ prefix }), checkPageOptions(options), pageOfEntries);
     }
-    /** Yields the set, map or list of a key in pages. Each page can come from a later state. */
-    async *elements(key, options) {
-        checkText(key, "key");
-        const session = this.#session;
-        let after = null;
-        do {
-            session.throwIfLost();
-            const { answer } = await this.#ask({ elements: { key, after } }, options);
-            yield* answer.elements.values;
-            after = answer.elements.next;
-        } while (after);
+    /**
+     * Yields the set, map or list of a key in pieces. With `backward`, the last element comes first, and each
+     * field of a map is a piece of its own.
+     */
+    elements(key, options = {}) {
+        return this.#pages("elements", checkTexts({ key }), checkPageOptions(options), pageOfElements);
+    }
+    /** Yields all data under `prefix` with their deadlines, as an export needs them. Locks are left out. */
+    parts(prefix, options = {}) {
+        return this.#pages("parts", checkTexts({ prefix }), checkOptions(options, "fresh"), pageOfParts);
     }
     /** Writes a text or bytes. */
     async put(key, value, options = {}) {
@@ -287,6 +297,16 @@ export class Client {
         const { signal } = checkOptions(options, "signal");
         return startWatch(this.#session, what, signal);
     }
+    /**
+     * Follows the first `limit` elements of a set, map or list, or the last ones with `backward`. An event has
+     * one page, which ends early at about 32 KiB.
+     */
+    watchElements(key, options = {}) {
+        const { signal, ...bounds } = checkOptions(options, "limit", "backward", "signal");
+        const query = toJson(toQuery({ kind: "elements", selection: checkTexts({ key }), ...bounds }));
+        const session = this.#session;
+        return closable((closed) => changesOfPage(follow(session, { query }, "watches", closed)), signal);
+    }
     /** Yields the answer to a query now, and after each change. `since` continues after a `cursor`. */
     subscribe(query, options = {}) {
         const { signal, ...start } = checkOptions(options, "since", "signal");
@@ -312,6 +332,16 @@ export class Client {
         const { fresh } = checkOptions(options, "fresh");
         const purpose = fresh ? "ordered requests" : "causal requests";
         return sendQuery(this.#session, query, { purpose, fresh });
+    }
+    #pages(kind, selection, { fresh = false, ...bounds }, decode) {
+        const ask = async (query) => decode(await this.#ask(query, { fresh }));
+        return readPages(() => this.#session, { kind, selection, ...bounds }, ask);
+    }
+    /** Returns the set and the map of a key that have this name, each with nothing else in it. */
+    async #element(key, name, options) {
+        const query = { element: checkTexts({ key, name }) };
+        const { answer } = await this.#ask(query, options);
+        return answer.values;
     }
     #change(change, { context }, conditions = []) {
         const needsBatch = conditions.length > 0 || context !== undefined;

@@ -1,4 +1,4 @@
-import type { Change, Condition, ExpiryOptions, Item, PutOptions, Value } from "./types.js";
+import type { Change, Condition, ExpiryOptions, Item, Part, PutOptions, Value } from "./types.js";
 /** A value in the JSON of the API. */
 export type RawValue = Omit<Value, "bytes"> & {
     bytes?: string;
@@ -9,6 +9,13 @@ export type RawItem = {
     values: RawValue[];
     version: string;
     ttl_ms: string | null;
+};
+/** A part in the JSON of the API. */
+export type RawPart = {
+    key: string;
+    value: RawValue;
+    ttl_ms: string | null;
+    expires_ms: string | null;
 };
 /** A part of a key that an operation changes. */
 export interface Target {
@@ -38,6 +45,7 @@ export declare function blobOf(value: string | Uint8Array): {
 };
 export declare function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOptions): Condition[];
 export declare function decodeItem({ key, values, version, ttl_ms }: RawItem): Item;
+export declare function decodePart({ key, value, ttl_ms, expires_ms }: RawPart): Part;
 export declare function decodeValue(value: RawValue): Value;
 /**
  * Returns whether two items of a key are equal. The version does not tell, because it stays the same if a

@@ -67,6 +67,10 @@ export function conditionsOf(key, { ifAbsent, ifVersion }) {
 export function decodeItem({ key, values, version, ttl_ms }) {
     return { key, values: values.map(decodeValue), version, ttlMs: ttl_ms ? Number(ttl_ms) : null };
 }
+export function decodePart({ key, value, ttl_ms, expires_ms }) {
+    const [ttlMs, expiresMs] = [ttl_ms, expires_ms].map((ms) => (ms === null ? null : Number(ms)));
+    return { key, value: decodeValue(value), ttlMs, expiresMs };
+}
 export function decodeValue(value) {
     return value.bytes === undefined ? value : { bytes: fromBase64(value.bytes) };
 }

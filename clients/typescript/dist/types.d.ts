@@ -41,6 +41,24 @@ export type Entry = Omit<Item, "version"> & {
     version: string | null;
     context: string;
 };
+/**
+ * A text, bytes, an addition to a counter, or adjacent elements of a key that expire together. `ttlMs` is the
+ * written time to live, and `expiresMs` the deadline in milliseconds since 1970.
+ */
+export type Part = {
+    key: string;
+    value: Value;
+    ttlMs: number | null;
+    expiresMs: number | null;
+};
+/** An iterator that asks for one page after the other. Each page can come from a later state. */
+export type Pages<T> = AsyncGenerator<T, void> & {
+    /**
+     * The option `after` with which another call continues where `limit` has ended this one, or null if nothing
+     * follows. Throws unless the iteration has ended.
+     */
+    readonly after: string | null;
+};
 /** The acknowledgement of an update. An ordered update has its `position` among all ordered ones. */
 export type Receipt = {
     id: string;
@@ -155,6 +173,14 @@ export type ReadOptions = {
      */
     fresh?: boolean;
 };
+export type PageOptions = ReadOptions & {
+    /** The greatest number of keys or elements, on all pages together. */
+    limit?: number;
+    /** Continues after this key, or after the property `after` of an earlier result. Null is the beginning. */
+    after?: string | null;
+    /** Reads in descending order, from the end or from below `after`. */
+    backward?: boolean;
+};
 export type WriteOptions = {
     /**
      * With the context of a read, a write replaces only the values that this read has seen. Without one, it
@@ -246,6 +272,16 @@ export type WatchEvent = ({
 export type Watch = Events<WatchEvent> & {
     items: ReadonlyMap<string, Item>;
 };
+/**
+ * An event of `watchElements`. `values` are those that `elements` would yield for its first page, `length`
+ * counts all elements of the key, and `after` lets `elements` read the remaining ones, if there are any.
+ */
+export type ElementsEvent = {
+    kind: "changed";
+    values: Value[];
+    length: number;
+    after: string | null;
+} | Contact;
 /** The answer to a query, with the updates that have changed it. With `progress`, the answer is null. */
 export type Notification = {
     kind: "started" | "changed" | "too_old" | "progress";

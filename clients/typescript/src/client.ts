@@ -5,6 +5,19 @@ import { Cluster } from "./cluster.js";
 import { ChinwagError, DeclinedError } from "./errors.js";
 import { toJson } from "./json.js";
 import { Lease } from "./lock.js";
+import {
+  changesOfPage,
+  checkPageOptions,
+  type Page,
+  type PagedQuery,
+  pageOfElements,
+  pageOfEntries,
+  pageOfItems,
+  pageOfKeys,
+  pageOfParts,
+  readPages,
+  toQuery,
+} from "./pages.js";
 import { nullIfDeclined } from "./problems.js";
 import { askReplicas, type QueryResult, sendQuery } from "./query.js";
 import { Session } from "./session.js";
@@ -25,6 +38,7 @@ import type {
   ClientOptions,
   Condition,
   Contact,
+  ElementsEvent,
   Entry,
   Events,
   ExpiryOptions,
@@ -32,6 +46,9 @@ import type {
   Lock,
   LockOptions,
   Notification,
+  PageOptions,
+  Pages,
+  Part,
   PutOptions,
   ReadOptions,
   Receipt,
@@ -53,7 +70,6 @@ const CONFLICT_PAUSE_MS_MIN = 10;
 const CONFLICT_PAUSE_MS_MAX = 1_000;
 
 type ItemsAnswer = { items: RawItem[] };
-type ElementsAnswer = { elements: { values: Value[]; next: unknown } };
 
 /**
  * A session: at every replica, it reads its own writes and never goes back in time.
@@ -134,37 +150,50 @@ export class Client {
     return new Map(answer.items.map((item) => [item.key, decodeItem(item)]));
   }
 
-  /** Yields the keys that begin with `prefix`, which can be empty. Each page can come from a later state. */
-  async *scan(prefix: string, options?: ReadOptions): AsyncGenerator<Item, void> {
-    checkText(prefix, "prefix");
-    const session = this.#session;
-    let after: string | null = null;
+  /** Returns whether the set of a key has this element. */
+  async contains(key: string, element: string, options?: ReadOptions): Promise<boolean> {
+    const values = await this.#element(key, checkText(element, "element"), options);
+    return values.some((value) => value.set);
+  }
 
-    do {
-      session.throwIfLost();
-      const page: QueryResult<ItemsAnswer> = await this.#ask({ scan: { prefix, after } }, options);
-      yield* page.answer.items.map(decodeItem);
-      after = page.next ?? null;
-    } while (after !== null);
+  /** Returns one field of the map of a key, if it has that field. */
+  async getField(key: string, field: string, options?: ReadOptions): Promise<string | undefined> {
+    const values = await this.#element(key, checkText(field, "field"), options);
+    return values.find((value) => value.map)?.map?.[field];
+  }
+
+  /** Returns the number of elements of the set, map or list of a key. */
+  async length(key: string, options?: ReadOptions): Promise<number> {
+    const { answer } = await this.#ask<{ length: string }>({ length: checkText(key, "key") }, options);
+    return Number(answer.length);
+  }
+
+  /** Yields the keys that begin with `prefix`, which can be empty, without reading their values. */
+  keys(prefix: string, options: PageOptions = {}): Pages<string> {
+    return this.#pages("keys", checkTexts({ prefix }), checkPageOptions(options), pageOfKeys);
+  }
+
+  /** Yields the keys that begin with `prefix`, which can be empty, with their values and versions. */
+  scan(prefix: string, options: PageOptions = {}): Pages<Item> {
+    return this.#pages("scan", checkTexts({ prefix }), checkPageOptions(options), pageOfItems);
   }
 
   /** Yields the key and the values of each item of `scan`. */
-  async *entries(prefix: string, options?: ReadOptions): AsyncGenerator<[string, Value[]], void> {
-    for await (const { key, values } of this.scan(prefix, options)) yield [key, values];
+  entries(prefix: string, options: PageOptions = {}): Pages<[string, Value[]]> {
+    return this.#pages("scan", checkTexts({ prefix }), checkPageOptions(options), pageOfEntries);
   }
 
-  /** Yields the set, map or list of a key in pages. Each page can come from a later state. */
-  async *elements(key: string, options?: ReadOptions): AsyncGenerator<Value, void> {
-    checkText(key, "key");
-    const session = this.#session;
-    let after: unknown = null;
+  /**
+   * Yields the set, map or list of a key in pieces. With `backward`, the last element comes first, and each
+   * field of a map is a piece of its own.
+   */
+  elements(key: string, options: PageOptions = {}): Pages<Value> {
+    return this.#pages("elements", checkTexts({ key }), checkPageOptions(options), pageOfElements);
+  }
 
-    do {
-      session.throwIfLost();
-      const { answer } = await this.#ask<ElementsAnswer>({ elements: { key, after } }, options);
-      yield* answer.elements.values;
-      after = answer.elements.next;
-    } while (after);
+  /** Yields all data under `prefix` with their deadlines, as an export needs them. Locks are left out. */
+  parts(prefix: string, options: ReadOptions = {}): Pages<Part> {
+    return this.#pages("parts", checkTexts({ prefix }), checkOptions(options, "fresh"), pageOfParts);
   }
 
   /** Writes a text or bytes. */
@@ -394,6 +423,20 @@ export class Client {
     return startWatch(this.#session, what, signal);
   }
 
+  /**
+   * Follows the first `limit` elements of a set, map or list, or the last ones with `backward`. An event has
+   * one page, which ends early at about 32 KiB.
+   */
+  watchElements(
+    key: string,
+    options: Pick<PageOptions, "limit" | "backward"> & { signal?: AbortSignal } = {},
+  ): Events<ElementsEvent> {
+    const { signal, ...bounds } = checkOptions(options, "limit", "backward", "signal");
+    const query = toJson(toQuery({ kind: "elements", selection: checkTexts({ key }), ...bounds }));
+    const session = this.#session;
+    return closable((closed) => changesOfPage(follow(session, { query }, "watches", closed)), signal);
+  }
+
   /** Yields the answer to a query now, and after each change. `since` continues after a `cursor`. */
   subscribe(
     query: object | string,
@@ -425,6 +468,23 @@ export class Client {
     const { fresh } = checkOptions(options, "fresh");
     const purpose = fresh ? "ordered requests" : "causal requests";
     return sendQuery(this.#session, query, { purpose, fresh });
+  }
+
+  #pages<Answer, T>(
+    kind: PagedQuery["kind"],
+    selection: PagedQuery["selection"],
+    { fresh = false, ...bounds }: PageOptions,
+    decode: (result: QueryResult<Answer>) => Page<T>,
+  ): Pages<T> {
+    const ask = async (query: object) => decode(await this.#ask<Answer>(query, { fresh }));
+    return readPages(() => this.#session, { kind, selection, ...bounds }, ask);
+  }
+
+  /** Returns the set and the map of a key that have this name, each with nothing else in it. */
+  async #element(key: string, name: string, options?: ReadOptions): Promise<RawValue[]> {
+    const query = { element: checkTexts({ key, name }) };
+    const { answer } = await this.#ask<{ values: RawValue[] }>(query, options);
+    return answer.values;
   }
 
   #change(change: Change, { context }: WriteOptions, conditions: Condition[] = []): Promise<Receipt> {

@@ -2,7 +2,7 @@
 
 import { checkText, checkTexts, invalid, isPlainObject } from "./arguments.js";
 import { fromBase64 } from "./json.js";
-import type { Change, Condition, ExpiryOptions, Item, PutOptions, Value } from "./types.js";
+import type { Change, Condition, ExpiryOptions, Item, Part, PutOptions, Value } from "./types.js";
 
 /** The changes that one replica can accept alone. */
 const CAUSAL_KINDS = new Set([
@@ -26,6 +26,9 @@ export type RawValue = Omit<Value, "bytes"> & { bytes?: string };
 
 /** An item in the JSON of the API. */
 export type RawItem = { key: string; values: RawValue[]; version: string; ttl_ms: string | null };
+
+/** A part in the JSON of the API. */
+export type RawPart = { key: string; value: RawValue; ttl_ms: string | null; expires_ms: string | null };
 
 /** A part of a key that an operation changes. */
 export interface Target {
@@ -95,6 +98,11 @@ export function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOptions): 
 
 export function decodeItem({ key, values, version, ttl_ms }: RawItem): Item {
   return { key, values: values.map(decodeValue), version, ttlMs: ttl_ms ? Number(ttl_ms) : null };
+}
+
+export function decodePart({ key, value, ttl_ms, expires_ms }: RawPart): Part {
+  const [ttlMs, expiresMs] = [ttl_ms, expires_ms].map((ms) => (ms === null ? null : Number(ms)));
+  return { key, value: decodeValue(value), ttlMs, expiresMs };
 }
 
 export function decodeValue(value: RawValue): Value {

@@ -40,6 +40,21 @@ export type Item = { key: string; values: Value[]; version: string; ttlMs: numbe
 /** A key with the context of its read. An absent key has no values and no version. */
 export type Entry = Omit<Item, "version"> & { version: string | null; context: string };
 
+/**
+ * A text, bytes, an addition to a counter, or adjacent elements of a key that expire together. `ttlMs` is the
+ * written time to live, and `expiresMs` the deadline in milliseconds since 1970.
+ */
+export type Part = { key: string; value: Value; ttlMs: number | null; expiresMs: number | null };
+
+/** An iterator that asks for one page after the other. Each page can come from a later state. */
+export type Pages<T> = AsyncGenerator<T, void> & {
+  /**
+   * The option `after` with which another call continues where `limit` has ended this one, or null if nothing
+   * follows. Throws unless the iteration has ended.
+   */
+  readonly after: string | null;
+};
+
 /** The acknowledgement of an update. An ordered update has its `position` among all ordered ones. */
 export type Receipt = { id: string; position?: number; outcome?: unknown };
 
@@ -84,6 +99,15 @@ export type ReadOptions = {
    * acknowledged before. This needs a quorum.
    */
   fresh?: boolean;
+};
+
+export type PageOptions = ReadOptions & {
+  /** The greatest number of keys or elements, on all pages together. */
+  limit?: number;
+  /** Continues after this key, or after the property `after` of an earlier result. Null is the beginning. */
+  after?: string | null;
+  /** Reads in descending order, from the end or from below `after`. */
+  backward?: boolean;
 };
 
 export type WriteOptions = {
@@ -161,6 +185,13 @@ export type WatchEvent =
 
 /** The events of a watch, and its copy of the keys. */
 export type Watch = Events<WatchEvent> & { items: ReadonlyMap<string, Item> };
+
+/**
+ * An event of `watchElements`. `values` are those that `elements` would yield for its first page, `length`
+ * counts all elements of the key, and `after` lets `elements` read the remaining ones, if there are any.
+ */
+export type ElementsEvent =
+  { kind: "changed"; values: Value[]; length: number; after: string | null } | Contact;
 
 /** The answer to a query, with the updates that have changed it. With `progress`, the answer is null. */
 export type Notification = {
