@@ -1227,7 +1227,7 @@ FIELDS = {
 }
 
 #: The forms of the store's answers.
-ANSWERS = {"value", "values", "keys", "entries", "items", "elements", "changes"}
+ANSWERS = {"value", "values", "keys", "entries", "items", "elements", "changes", "length", "parts"}
 
 #: Texts that together exceed an answer.
 TEXTS = {letter: letter * 100_000 for letter in "abcdef"}
