@@ -180,7 +180,7 @@ impl Host {
         }
     }
 
-    /// Returns whether this replica is cut off: a member from a quorum, or a read replica from all members.
+    /// Returns whether this replica is cut off: a member from a quorum, or a read replica or its source.
     pub(super) fn is_isolated(&self) -> bool {
         if let Role::ReadReplica(read_replica) = &self.role {
             return read_replica.following.is_isolated();

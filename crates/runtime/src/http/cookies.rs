@@ -1,63 +1,98 @@
 //! Keeps the session tokens of a browser in cookies. `session_tokens.rs` merges and issues the tokens.
 //!
-//! Concurrent responses arrive in any order, so each needs a cookie of its own. But proxies refuse large
-//! headers, so the cookies must stay few. A name therefore has a *generation*, which exceeds those of the
-//! request's cookies, and a *slot*, of which a server has a few that it uses in turn. A response deletes only
-//! the cookies of its request, which its token covers.
+//! Concurrent responses arrive in any order, so a token is safe only in a cookie with a *unique* name. Its
+//! response deletes the unique cookies of the request, which the token covers. But proxies refuse large
+//! headers, so a server leaves only a few of these with each browser.
+//!
+//! The further responses of a *burst* take turns with a few *shared* names, which are never deleted. A late
+//! one can overwrite a newer token there. So they also set a short-lived mark, and a request with that mark
+//! catches up with the site.
 
+use crate::http::connections::lock;
 use axum::{
-    extract::Request,
+    extract::{ConnectInfo, Request},
     http::{
         HeaderMap, HeaderValue,
         header::{COOKIE, SET_COOKIE, USER_AGENT},
     },
 };
 use std::{
+    collections::BTreeMap,
     hash::{BuildHasher, RandomState},
-    sync::{
-        LazyLock,
-        atomic::{AtomicU32, Ordering},
-    },
+    net::SocketAddr,
+    sync::Mutex,
+    time::{Duration, Instant},
 };
 
-/// How many concurrent responses of one server get different cookies. A browser has six connections for
-/// HTTP/1.1. A generation at three servers takes 2 KiB of the 8 that nginx allows for a header.
-pub const SLOTS: u8 = 6;
+/// How many unique cookies of one server a browser has at most. Those of ten servers and the shared ones fit
+/// into the 8 KiB that nginx allows for a header.
+const UNIQUE_MAX: usize = 2;
+
+/// After this time, a unique cookie no longer counts. Another server may have deleted it.
+const UNIQUE_COUNTS_FOR: Duration = Duration::from_secs(60);
+
+/// The number of shared names. A browser has six connections for HTTP/1.1.
+const SHARED_NAMES: usize = 6;
+
+/// The mark of a burst, after the prefix. The shared names add a number to it.
+const BURST: &str = "burst";
+
+/// How long the mark lasts, in seconds. By then, gossip has spread the burst's updates within the site.
+const BURST_MARKED_FOR_S: u64 = 10;
 
 /// How many cookies one response deletes, so that its head fits into the 4 KiB of nginx.
 const DELETIONS_MAX: usize = 24;
 
+/// How many browsers a server tells apart. Those that it takes for one use the shared names sooner.
+const BROWSERS: u64 = 1 << 14;
+
 /// The attributes of all cookies. Scripts do not read them, and other sites do not send them.
 const RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
 
-/// The number of counters for slots. Browsers that share one skip some slots.
-const COUNTERS: usize = 1 << 14;
+/// The cookies that a server has left with browsers.
+#[derive(Default)]
+pub struct IssuedCookies {
+    hasher: RandomState,
+    browsers: Mutex<BTreeMap<u64, Browser>>,
+}
 
-/// The next slot of each browser and generation, by their hash.
-static NEXT_SLOTS: [AtomicU32; COUNTERS] = [const { AtomicU32::new(0) }; COUNTERS];
-
-/// A random hash function, which also gives this server the part of the names that differs from others'.
-static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+#[derive(Default)]
+struct Browser {
+    /// The unique names that no later response has deleted, and when each was issued.
+    unique: Vec<(String, Instant)>,
+    /// The number of the shared name that was used last.
+    shared: usize,
+}
 
 /// The session cookies of one request.
-pub struct Cookies {
-    prefix: String,
-    names: Vec<String>,
-    /// A hash of the headers in which browsers differ.
+pub struct Cookies<'a> {
+    issued: &'a IssuedCookies,
     browser: u64,
+    prefix: String,
+    /// The names, without their prefix.
+    names: Vec<String>,
     is_secure: bool,
 }
 
-impl Cookies {
+impl IssuedCookies {
     /// Finds the cookies of a request. `has_tls` says whether this server has decrypted it.
-    pub fn from_request(request: &Request, cluster: &str, has_tls: bool) -> Self {
+    pub fn of_request(&self, request: &Request, cluster: &str, has_tls: bool) -> Cookies<'_> {
         let headers = request.headers();
-        let prefix = prefix(cluster);
-        let names = find(headers, &prefix).map(|(name, _)| name.to_owned()).collect();
-        let browser = HASHER.hash_one((headers.get(USER_AGENT), headers.get("x-forwarded-for")));
-        Self { prefix, names, browser, is_secure: has_tls || was_encrypted(request) }
-    }
+        let from = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
+        let traits = (from, headers.get("x-forwarded-for"), headers.get(USER_AGENT));
 
+        let prefix = prefix(cluster);
+        Cookies {
+            issued: self,
+            browser: self.hasher.hash_one(traits) % BROWSERS,
+            names: find(headers, &prefix).map(|(name, _)| name.to_owned()).collect(),
+            prefix,
+            is_secure: has_tls || was_encrypted(request),
+        }
+    }
+}
+
+impl Cookies<'_> {
     /// Tells the browser to delete these cookies, because scripts cannot.
     pub fn delete(&self, response: &mut HeaderMap) {
         for name in self.names.iter().take(DELETIONS_MAX) {
@@ -65,32 +100,42 @@ impl Cookies {
         }
     }
 
-    /// Tells the browser to replace these cookies by one with a token that covers them.
-    pub fn replace(&self, response: &mut HeaderMap, token: &str) {
-        let latest = self.names.iter().filter_map(|name| self.generation_of(name)).max();
-        let generation = latest.map_or(0, |latest| latest.wrapping_add(1));
-        let counter = HASHER.hash_one((self.browser, generation)) as usize % COUNTERS;
-        let slot = NEXT_SLOTS[counter].fetch_add(1, Ordering::Relaxed) % u32::from(SLOTS);
-        let server = HASHER.hash_one(()) as u16;
+    /// Tells the browser to keep a token that covers these cookies.
+    pub fn replace(mut self, response: &mut HeaderMap, token: &str) {
+        let now = Instant::now();
+        let mut browsers = lock(&self.issued.browsers);
+        let browser = browsers.entry(self.browser).or_default();
 
-        self.delete(response);
-        self.append(response, &format!("{}{generation}.{server:x}.{slot}={token}", self.prefix));
-    }
+        // If there are too many to delete, begin with our own, so that we can issue another.
+        self.names.retain(|name| !name.starts_with(BURST));
+        self.names.sort_by_key(|name| browser.unique.iter().all(|(own, _)| own != name));
+        browser
+            .unique
+            .retain(|(name, at)| !self.names.contains(name) && now < *at + UNIQUE_COUNTS_FOR);
 
-    fn generation_of(&self, name: &str) -> Option<u64> {
-        name.strip_prefix(&self.prefix)?.split_once('.')?.0.parse().ok()
+        if browser.unique.len() < UNIQUE_MAX {
+            let name = format!("{:016x}", RandomState::new().hash_one(()));
+            self.delete(response);
+            self.append(response, &format!("{name}={token}"));
+            browser.unique.push((name, now));
+        } else {
+            browser.shared = (browser.shared + 1) % SHARED_NAMES;
+            self.append(response, &format!("{BURST}{}={token}", browser.shared));
+            self.append(response, &format!("{BURST}={token}; Max-Age={BURST_MARKED_FOR_S}"));
+        }
     }
 
     fn append(&self, response: &mut HeaderMap, cookie: &str) {
         let secure = if self.is_secure { "; Secure" } else { "" };
-        let value = HeaderValue::try_from(format!("{cookie}; {RULES}{secure}"));
+        let value = HeaderValue::try_from(format!("{}{cookie}; {RULES}{secure}", self.prefix));
         response.append(SET_COOKIE, value.expect("the name and the token were in headers"));
     }
 }
 
-/// Returns the session tokens in the cookies of a request.
-pub fn tokens<'a>(headers: &'a HeaderMap, cluster: &str) -> Vec<&'a str> {
-    find(headers, &prefix(cluster)).map(|(_, token)| token).collect()
+/// Returns the session tokens in the cookies of a request, and whether it has the mark of a burst.
+pub fn tokens<'a>(headers: &'a HeaderMap, cluster: &str) -> (Vec<&'a str>, bool) {
+    let (names, tokens): (Vec<_>, _) = find(headers, &prefix(cluster)).unzip();
+    (tokens, names.contains(&BURST))
 }
 
 /// Returns the prefix of the names. It has the cluster, because browsers send cookies to all ports of a host.
@@ -98,13 +143,14 @@ fn prefix(cluster: &str) -> String {
     format!("chinwag-{cluster}-")
 }
 
-/// Returns the names and tokens of the session cookies. Cookies of other programs can contain any bytes.
+/// Returns the names after the prefix, and the tokens, of the session cookies. Others can contain any bytes.
 fn find<'a>(headers: &'a HeaderMap, prefix: &str) -> impl Iterator<Item = (&'a str, &'a str)> {
     let lines = headers.get_all(COOKIE).into_iter();
     let pairs = lines.flat_map(|value| value.as_bytes().split(|byte| *byte == b';'));
     let pairs = pairs.filter_map(|pair| str::from_utf8(pair).ok()?.trim().split_once('='));
+    let own = pairs.filter_map(move |(name, token)| Some((name.strip_prefix(prefix)?, token)));
     // The name of another cluster can begin with the name of this one.
-    pairs.filter(move |(name, _)| name.strip_prefix(prefix).is_some_and(|rest| !rest.contains('-')))
+    own.filter(|(name, _)| !name.contains('-'))
 }
 
 /// Returns whether a proxy or an outer server reports that the client has used TLS. The report is not

@@ -4,7 +4,6 @@
 use crate::http::{
     access::Rights,
     connections::Connection,
-    cookies::Cookies,
     listener::HttpService,
     local_replica::SLOW,
     problem::{ErrorCode, Problem, is_debug_enabled},
@@ -105,7 +104,7 @@ async fn finish_response(State(api): Api, request: Request, next: Next) -> Respo
         // Our certificate implies TLS only on our own listener, not in a program that has mounted the router.
         let is_own_listener = request.extensions().get::<Arc<Connection>>().is_some();
         let has_tls = is_own_listener && api.credentials().tls().is_some();
-        Cookies::from_request(&request, api.cluster(), has_tls)
+        api.issued_cookies().of_request(&request, api.cluster(), has_tls)
     });
 
     let mut response = next.run(request).await;

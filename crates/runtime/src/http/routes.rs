@@ -398,7 +398,8 @@ pub async fn begin(
     needs_quorum: bool,
 ) -> Result<(Session, SessionTokens)> {
     let merge = |session: &Session| SessionTokens::from_headers(headers, session, api.cluster());
-    api.begin_with_tokens(rights, needs_quorum, merge).await
+    let (session, seen) = api.begin_with_tokens(rights, needs_quorum, merge).await?;
+    Ok((seen.complete(session).await?, seen))
 }
 
 /// Handles `GET /v1/session`, which issues the session token for an update with an idempotency key. The token
@@ -430,6 +431,7 @@ async fn issue_session_token(State(api): Api, rights: Rights, headers: HeaderMap
 async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
     let session = api.begin(&rights).await?;
     let mut seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
+    let session = seen.complete(session).await?;
     if !seen.is_empty() {
         seen = seen.with_token(session.token());
     }

@@ -13,7 +13,7 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use chinwag_node::{
-    client::pool::TokenSource,
+    client::pool::{Preparation, TokenSource},
     wire::{SessionError, SessionToken},
 };
 use chinwag_service::store::ReadContext;
@@ -24,6 +24,8 @@ pub const SESSION: HeaderName = HeaderName::from_static("chinwag-session");
 /// The session state of one request: where its tokens came from, and which token its response gets.
 pub struct SessionTokens {
     source: TokenSource,
+    /// Whether the browser may have lost a token: see `cookies.rs`.
+    follows_burst: bool,
     /// The token for the response.
     token: Option<SessionToken>,
     /// The updates that the response reflects.
@@ -46,17 +48,15 @@ impl SessionTokens {
             merged
         };
 
-        let mut source = TokenSource::Header;
+        let (mut source, mut follows_burst) = (TokenSource::Header, false);
         if headers.contains_key(SESSION) {
             let tokens = all(SESSION).flat_map(|value| value.split(',')).map(str::trim);
             for token in tokens.filter(|token| !token.is_empty()) {
                 merge(token).map_err(|error| Problem::from(error).at("Chinwag-Session"))?;
             }
         } else {
-            let tokens = cookies::tokens(headers, cluster);
-            // With all slots in use, a late response may have overwritten a newer token.
-            let is_crowded = tokens.len() >= cookies::SLOTS.into();
-            source = if is_crowded { TokenSource::CrowdedCookies } else { TokenSource::Cookie };
+            let (tokens, is_marked) = cookies::tokens(headers, cluster);
+            (source, follows_burst) = (TokenSource::Cookie, is_marked);
             for token in tokens {
                 // Every invalid cookie gets status 410, because only that status deletes the cookies.
                 merge(token).map_err(|_| Problem::from(SessionError::NotIssued).at("Cookie"))?;
@@ -64,7 +64,12 @@ impl SessionTokens {
         }
 
         let source = if is_empty { TokenSource::None } else { source };
-        Ok(Self { source, token: None, context: ReadContext::default() })
+        Ok(Self { source, follows_burst, token: None, context: ReadContext::default() })
+    }
+
+    /// Makes up for a token that the browser may have lost, by a catch-up with the site.
+    pub async fn complete(&self, session: Session) -> Result<Session, Problem> {
+        Ok(session.prepare(self.follows_burst.then_some(Preparation::OwnCatchUp(None))).await?)
     }
 
     /// Returns whether the request had no valid session token.

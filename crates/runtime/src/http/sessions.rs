@@ -13,6 +13,7 @@ use crate::{
     http::{
         access::Rights,
         connections::lock,
+        cookies::IssuedCookies,
         credentials::Credentials,
         local_replica::LocalReplica,
         middleware::BODY_BYTES_FREE,
@@ -88,6 +89,7 @@ pub struct Sessions {
     /// Limits the large conversions from and to JSON: see [`Sessions::convert`].
     conversions: Quota,
     metrics: ApiMetrics,
+    issued_cookies: IssuedCookies,
     pool: Mutex<Pool<PooledConnection>>,
     knowledge: Mutex<SharedKnowledge>,
     /// The member in this process, if there is one. The sessions then talk to no other replica.
@@ -175,6 +177,7 @@ impl Sessions {
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
             knowledge: Mutex::default(),
+            issued_cookies: IssuedCookies::default(),
             member,
             is_closed: AtomicBool::new(false),
             stranded: Mutex::default(),
@@ -243,6 +246,10 @@ impl Sessions {
     /// The service of the cluster.
     pub fn service(&self) -> &'static ServiceVTable {
         self.service
+    }
+
+    pub fn issued_cookies(&self) -> &IssuedCookies {
+        &self.issued_cookies
     }
 
     /// The name of the cluster.

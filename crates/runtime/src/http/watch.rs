@@ -121,8 +121,9 @@ pub async fn watch(
         }
         None => {
             let mut session = api.begin(&rights).await?;
-            is_new_session =
-                SessionTokens::from_headers(&headers, &session, api.cluster())?.is_empty();
+            let seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
+            session = seen.complete(session).await?;
+            is_new_session = seen.is_empty();
             if is_new_session {
                 session = session.share_catch_up(None).await?;
             }

@@ -143,8 +143,6 @@ pub enum TokenSource {
     None,
     /// The tokens are in cookies, which a browser may change between retries.
     Cookie,
-    /// The tokens are in so many cookies that the browser may have lost one.
-    CrowdedCookies,
     /// The tokens are in a header, which is the same in every retry.
     Header,
     /// The session has merged the tokens, but its update cannot be sent with them, and needs a new one.
@@ -156,9 +154,7 @@ impl TokenSource {
     pub fn into_unsuitable(self) -> Self {
         match self {
             Self::None => Self::None,
-            Self::Cookie | Self::CrowdedCookies | Self::Header | Self::Unsuitable => {
-                Self::Unsuitable
-            }
+            Self::Cookie | Self::Header | Self::Unsuitable => Self::Unsuitable,
         }
     }
 }
@@ -212,9 +208,6 @@ impl ApiRequest {
         match self {
             Self::Query { is_fresh: true, .. } => Some(Preparation::Synchronize),
             Self::Query { tokens: TokenSource::None, .. } => Some(Preparation::SharedCatchUp(None)),
-            Self::Query { tokens: TokenSource::CrowdedCookies, .. } => {
-                Some(Preparation::OwnCatchUp(None))
-            }
             Self::Update { op, key: Some(_), tokens, .. }
                 if *tokens != TokenSource::Header
                     && let Some(context) = ErasedService::context(op)
@@ -225,11 +218,9 @@ impl ApiRequest {
             Self::Update { op, tokens: TokenSource::None, .. } => {
                 Some(Preparation::SharedCatchUp(Some(ErasedService::order(op))))
             }
-            Self::Update {
-                op,
-                tokens: TokenSource::Unsuitable | TokenSource::CrowdedCookies,
-                ..
-            } => Some(Preparation::OwnCatchUp(Some(ErasedService::order(op)))),
+            Self::Update { op, tokens: TokenSource::Unsuitable, .. } => {
+                Some(Preparation::OwnCatchUp(Some(ErasedService::order(op))))
+            }
             Self::Query { .. } | Self::Update { .. } => None,
         }
     }
@@ -281,22 +272,6 @@ mod tests {
         let is_served =
             [1, 2, 3].map(|arrived| shared.result_for(Duration::from_secs(arrived)).is_some());
         assert_eq!(is_served, [true, false, false]);
-    }
-
-    #[test]
-    fn request_with_crowded_cookies_catches_up() {
-        let tokens = TokenSource::CrowdedCookies;
-        let query =
-            ApiRequest::Query { query: ErasedQuery::new::<Counter>(()), is_fresh: false, tokens };
-        let update =
-            ApiRequest::Update { op: ErasedOp::new::<Counter>(1), key: None, reuse: None, tokens };
-
-        let found = [query, update].map(|request| request.preparation());
-
-        assert_eq!(
-            found,
-            [None, Some(Order::Causal)].map(|order| Some(Preparation::OwnCatchUp(order)))
-        );
     }
 
     #[test]

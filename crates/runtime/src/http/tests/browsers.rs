@@ -144,27 +144,64 @@ impl Jar {
         self.0.retain(|_, token| !token.is_empty());
     }
 
-    /// Sends writes with the present cookies, and takes their responses in reverse. Returns the tokens.
+    /// Sends a write with the present cookies, but does not take its response.
+    fn put(&self, cluster: &Cluster, at: usize) -> Reply {
+        cluster.ask(at, "PUT kv/door", &[("Cookie", &self.header())], "open")
+    }
+
+    /// Sends writes to all servers in turn, and takes their responses in reverse. Returns the tokens.
     fn burst(&mut self, cluster: &Cluster, count: usize) -> Vec<String> {
-        let headers = [("Cookie", &*self.header()), ("User-Agent", "burst")];
-        let put = |number| cluster.ask(0, &format!("PUT kv/{number}"), &headers, "1");
-        let replies: Vec<_> = (0..count).map(put).collect();
+        let replies: Vec<_> =
+            (0..count).map(|n| self.put(cluster, n % cluster.urls.len())).collect();
         replies.iter().rev().for_each(|reply| self.take(reply));
         replies.into_iter().map(|reply| reply.session).collect()
     }
 }
 
 #[test]
-fn cookies_stay_few_and_keep_each_token_of_a_small_burst() {
+fn small_burst_keeps_each_token() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let mut jar = Jar::default();
 
-    for count in [40, 6, 40, 3, 1] {
+    for (count, cookies) in [(1, 1), (2, 2), (1, 1), (8, 9), (8, 9), (1, 8)] {
         let tokens = jar.burst(&cluster, count);
 
-        assert_eq!(jar.0.len(), count.min(6));
-        assert!(count > 6 || tokens.iter().all(|token| jar.0.values().any(|own| own == token)));
+        assert_eq!(jar.0.len(), cookies);
+        assert!(tokens.iter().all(|token| jar.0.values().any(|own| own == token)));
     }
+}
+
+#[test]
+fn cookies_stay_few_at_many_servers_and_with_late_responses() {
+    let mut cluster = Cluster::start::<Store>(1, &open_to_all());
+    for _ in 0..4 {
+        cluster.add_gateway::<Store>(&open_to_all());
+    }
+    let mut jar = Jar::default();
+    let mut late = Vec::new();
+
+    for _ in 0..6 {
+        jar.burst(&cluster, 25);
+        late.extend((0..5).map(|at| jar.put(&cluster, at)));
+    }
+    late.iter().for_each(|reply| jar.take(reply));
+
+    assert!(jar.0.len() <= 5 * 2 + 7, "{}", jar.header());
+}
+
+#[test]
+fn request_after_a_burst_catches_up_with_the_site() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let [kept, _lost] =
+        ["a", "b"].map(|key| cluster.ask(0, &format!("PUT kv/{key}"), &[], "1").session);
+
+    let count_after = |name| {
+        let cookie = format!("chinwag-api-{name}={kept}");
+        let token = cluster.ask(0, "GET replicas", &[("Cookie", &cookie)], "").session;
+        token[token.len() - 2..].to_owned()
+    };
+
+    assert_eq!(["burst1", "burst"].map(count_after), ["01", "02"]);
 }
 
 #[test]
