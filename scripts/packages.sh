@@ -22,7 +22,7 @@ trap 'echo "$0: line $LINENO failed" >&2' ERR
 # Starts a cluster in the current directory with the program $1, and sets `url` to the address of its API.
 start_cluster() {
   mkfifo started
-  "$1" cluster --json >started &
+  "$1" cluster --api --json >started &
   cluster=$!
   read -r started <started
   url=$(jq -r '.replicas[0].api | rtrimstr("/v1")' <<<"$started")

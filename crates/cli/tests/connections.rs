@@ -11,7 +11,7 @@ use std::{
 #[test]
 fn idle_connections_leave_descriptors_for_checkpoints() {
     let directory = tempfile::tempdir().unwrap();
-    let script = r#"ulimit -n 100; exec "$0" cluster --replicas 1 --json --dir "$1""#;
+    let script = r#"ulimit -n 100; exec "$0" cluster --replicas 1 --api --json --dir "$1""#;
     let mut command = Command::new("sh");
     command.args(["-c", script, program()]).arg(directory.path());
     let (_cluster, started) = Process::spawn_json(&mut command);

@@ -29,6 +29,7 @@ fn lost_output_never_looks_like_no_effect() {
         &["query", "get", "n"],
         &["watch", "get", "n"],
         &["export"],
+        &["backup", "-"],
     ] {
         let full = File::options().write(true).open("/dev/full").unwrap();
         let command = Process::spawn(cluster.command(words).stdout(full));

@@ -82,7 +82,9 @@ fn log_lengths(directory: &Path) -> impl Iterator<Item = u64> {
 fn create(parent: &Path, options: &[&str]) -> PathBuf {
     let path = parent.join("cluster");
     let mut cluster = program("todo_v1");
-    cluster.args(["cluster", "--json", "--replicas", &REPLICAS.to_string(), "--dir"]).arg(&path);
+    cluster
+        .args(["cluster", "--api", "--json", "--replicas", &REPLICAS.to_string(), "--dir"])
+        .arg(&path);
     let cluster = Process::spawn(cluster.args(options).stdout(Stdio::null()).stderr(Stdio::null()));
     wait_until("the cluster is made", || is_well(&path));
     assert!(run("todo_v1", &path, &["set", "backlog_records_max", "20"]).status.success());

@@ -259,7 +259,10 @@ fn revoke(
     ring.mark_revoked(&ids);
     ring.write(path).map_err(CliError::usage)?;
     for id in ids {
-        view = Configure::Revoke(id).run(&mut terminal, view, REVOCATION_TIMEOUT)?;
+        let revoked = Configure::Revoke(id).run(&mut terminal, view, REVOCATION_TIMEOUT);
+        // The ring has changed, so this is no failure without effect.
+        view = revoked
+            .map_err(|error| CliError::new(crate::error::exit::OUTCOME_UNKNOWN, error.message))?;
     }
     Ok(())
 }

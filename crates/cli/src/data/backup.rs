@@ -42,7 +42,7 @@ use std::{
 pub const ABOUT: &str =
     "The backup has everything that any client had seen at that replica. The replica keeps serving.
 If it lacks an update that a majority is known to have confirmed, or if no majority answers, the file is
-kept, but the exit code is 1.
+kept, but the exit code is 3.
 `chinwag verify FILE` checks a backup, and `chinwag restore FILE` starts a new cluster from it.";
 
 /// How to create a cluster, for `init --help`.
@@ -176,18 +176,25 @@ pub fn backup(args: &BackupArgs) -> Result<(), CliError> {
     }
 
     if !header.holds.covers(&target.confirmed) {
-        return Err(CliError::failed(format!(
-            "{file}: written, but incomplete: a majority had confirmed the updates {:?}, and {at} has only \
-             {:?}. Take another backup without --replica, and see `chinwag doctor` if that fails too",
-            target.confirmed, header.holds
-        )));
+        return Err(CliError::new(
+            exit::OUTCOME_UNKNOWN,
+            format!(
+                "{file}: written, but incomplete: a majority had confirmed the updates {:?}, and {at} has \
+                 only {:?}. Take another backup without --replica, and see `chinwag doctor` if that fails \
+                 too",
+                target.confirmed, header.holds
+            ),
+        ));
     }
     if !target.is_from_quorum {
-        return Err(CliError::failed(format!(
-            "{file}: written, but possibly out of date: no quorum of the members has answered, so they may \
-             have confirmed updates that {at} lacks. Run `chinwag doctor` with the same key, and take \
-             another backup"
-        )));
+        return Err(CliError::new(
+            exit::OUTCOME_UNKNOWN,
+            format!(
+                "{file}: written, but possibly out of date: no quorum of the members has answered, so they \
+                 may have confirmed updates that {at} lacks. Run `chinwag doctor` with the same key, and \
+                 take another backup"
+            ),
+        ));
     }
     Ok(())
 }
@@ -223,7 +230,10 @@ fn save(
             file.commit().map(|()| header)
         })
     };
-    let header = header.map_err(|error| to_cli_error(&error))?;
+    let header = header.map_err(|error| match error {
+        BackupError::Io(_, error) if is_stdout => CliError::lost_output(error),
+        error => to_cli_error(&error),
+    })?;
 
     bar.clear();
     Ok((header, bytes))

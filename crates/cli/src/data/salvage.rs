@@ -21,8 +21,8 @@ pub const ABOUT: &str =
 
 Exit codes:
   0  the backup is written, and nothing is lost
-  1  the backup is written without the parts that the output names
-  2  no backup is written";
+  2  no backup is written
+  3  the backup is written without the parts that the output names";
 
 /// Options of `chinwag salvage`.
 #[derive(Args)]
@@ -84,7 +84,8 @@ pub fn salvage(args: &SalvageArgs) -> Result<(), CliError> {
     if losses.is_empty() {
         return Ok(());
     }
-    Err(CliError::failed(
+    Err(CliError::new(
+        crate::error::exit::OUTCOME_UNKNOWN,
         "the backup is incomplete. Another directory or an earlier backup may have the lost parts",
     ))
 }

@@ -316,7 +316,7 @@ fn salvage_names_the_lost_rows_or_takes_them_from_another_directory() {
     let part = said(&run(&cluster, &["salvage", "rm0", "--to", "part"]));
     let whole = said(&run(&cluster, &["salvage", "rm0", "rm1", "rm2", "--to", "whole"]));
 
-    assert_eq!((part.0, whole.0), (Some(1), Some(0)), "{part:?} {whole:?}");
+    assert_eq!((part.0, whole.0), (Some(3), Some(0)), "{part:?} {whole:?}");
     let bounds: Vec<_> = part.1.split('"').skip(1).step_by(2).collect();
     let is_kept = |(key, _): &&(String, _)| **key <= *bounds[0] || **key >= *bounds[1];
     let kept: Vec<_> = rows.iter().filter(is_kept).cloned().collect();
@@ -350,7 +350,7 @@ fn salvage_takes_each_update_from_a_journal_that_has_it() {
     let part = said(&run(&cluster, &["salvage", "rm0", "--to", "part"]));
     let whole = said(&run(&cluster, &["salvage", "rm0", "rm1", "--to", "whole"]));
 
-    assert_eq!((part.0, whole.0), (Some(1), Some(0)), "{part:?} {whole:?}");
+    assert_eq!((part.0, whole.0), (Some(3), Some(0)), "{part:?} {whole:?}");
     assert!(part.1.contains("the updates 2 to 2 of rm0"), "{part:?}");
     for (backup, keys) in [("part", &[0, 2, 3][..]), ("whole", &[0, 1, 2, 3])] {
         let kept = keys.iter().map(|key| (format!("k{key}"), vec![values[*key].into()]));
