@@ -118,9 +118,10 @@ pub mod services {
             Post, Shown,
         },
         store::{
-            BATCH_LEN_MAX, Blob, Changes, Condition, Cursor, ElementPage, Elements, Expired, Item,
-            LOCK_QUEUE_MAX, NoContext, NoCursor, NoVersion, PAGE_BYTES, Page, ReadContext, Store,
-            StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
+            BATCH_LEN_MAX, Blob, Changes, Condition, Cursor, Direction, ElementPage, Elements,
+            Expired, Item, LOCK_QUEUE_MAX, NoContext, NoCursor, NoVersion, PAGE_BYTES, Page,
+            PagedQuery, Part, PartCursor, PartPage, Parts, ReadContext, Store, StoreAnswer,
+            StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, Version,
         },
     };
 }

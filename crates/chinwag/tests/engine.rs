@@ -340,9 +340,18 @@ fn scans_agree_after_many_removals() {
         false,
     );
 
-    for (start, end) in
-        [(1, 900), (500, 1_001), (0, 2_002), (0, 2_002), (1_000, 1_500), (999, 2_000)]
-    {
+    for (start, end) in [
+        (1_200, 1_900),
+        (1, 900),
+        (500, 1_001),
+        (0, 2_002),
+        (0, 2_002),
+        (1_000, 1_500),
+        (999, 2_000),
+    ] {
+        let backward = || engine.rows().keys(key(start)..key(end)).rev().collect::<Vec<_>>();
+        let expected: Vec<_> = (start..end).rev().filter(is_kept).map(key).collect();
+        assert_eq!([backward(), backward()], [expected.clone(), expected], "{start}");
         assert!(
             engine.rows().keys(key(start)..key(end)).eq((start..end).filter(is_kept).map(key)),
             "{start}"

@@ -135,7 +135,7 @@ fn replica_becomes_ready_logs_no_payload_and_stops_promptly() {
         lines.iter().any(|line| line["message"].as_str().is_some_and(|text| text.contains(word)))
     };
     assert!(
-        said("serving kv 8 at") && said("stopped, with") && said("packet received"),
+        said("serving kv 9 at") && said("stopped, with") && said("packet received"),
         "{}",
         lines[0]
     );

@@ -7,7 +7,7 @@ use chinwag_runtime::client::{
     LeaseError,
     blocking::{Client, Lease},
 };
-use chinwag_service::store::{Store, StoreOp, StoreQuery};
+use chinwag_service::store::{Direction, Page, Store, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use serde_json::json;
 use std::{
@@ -291,7 +291,80 @@ fn repeated_import_equals_the_export() {
 
     assert!(code == Some(2) && reason.contains("line 4: unknown variant `mop`"), "{reason}");
     assert_eq!([before, text(&repeated)], ["a\nc\ns", "imported 5 keys"]);
-    assert_eq!(text(&run(&cluster, "export")), lines);
+    let without_deadline = |line: &str| match line.split_once(r#","expires_ms":""#) {
+        Some((before, after)) => [before, after.split_once('"').unwrap().1].concat(),
+        None => line.to_owned(),
+    };
+    let exported: Vec<_> = text(&run(&cluster, "export")).lines().map(without_deadline).collect();
+    assert_eq!(exported.join("\n"), lines);
+}
+
+#[test]
+fn import_keeps_each_deadline_and_skips_what_has_expired() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let later = (std::time::UNIX_EPOCH.elapsed().unwrap() + HOUR).as_millis();
+    let line = |key: &str, value, expires_ms: u128, continued: bool| {
+        let line = json!({
+            "key": key, "values": [value], "ttl_ms": 9_000_000, "expires_ms": expires_ms.to_string(),
+            "continued": continued,
+        });
+        line.to_string()
+    };
+    let lines = [
+        line("kept", json!({ "text": "old" }), 1, false),
+        line("limit", json!({ "counter": 1 }), 1, false),
+        line("limit", json!({ "counter": 2 }), later, true),
+        line("limit", json!({ "counter": 4 }), later + 1, true),
+        line("link", json!({ "text": "x" }), later + 2, false),
+    ];
+    text(&run(&cluster, "update batch put kept new and add limit 100"));
+
+    let said = text(&import(&cluster, &lines.join("\n")));
+
+    let exported = text(&run(&cluster, "export"));
+    let deadline = |line| {
+        serde_json::from_str::<serde_json::Value>(line).unwrap()["expires_ms"]
+            .as_str()
+            .map(|ms| ms.parse().unwrap())
+    };
+    assert_eq!(
+        exported.lines().map(deadline).collect::<Vec<_>>(),
+        [None, Some(later), Some(later + 1), Some(later + 2)]
+    );
+    assert_eq!(
+        [said, text(&run(&cluster, "query entries"))],
+        ["imported 2 keys", "kept: new\nlimit: 6\nlink: x"]
+    );
+    assert_eq!(
+        text(&run(&cluster, "update delete none")),
+        "recorded at [3]",
+        "the import is one update"
+    );
+}
+
+#[test]
+fn commands_and_methods_read_from_the_end() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    text(&run(
+        &cluster,
+        "update batch set m a 1 and set m b 2 and set m c 3 and insert s x and put t y",
+    ));
+    let client = cluster.client::<Store>(TIMEOUT);
+    client.catch_up().unwrap();
+
+    let printed = ["elements m --backward --limit 2", "keys --backward --after t", "length m"]
+        .map(|words| text(&run(&cluster, &format!("query {words}"))));
+
+    assert_eq!(printed, ["c=3\nb=2", "s\nm", "3"]);
+    assert_eq!(client.keys(Page::default(), Direction::Backward).unwrap(), ["t", "s", "m"]);
+    assert_eq!(
+        [("s", "x"), ("m", "a")].map(|(key, name)| client.contains(key, name).unwrap()),
+        [true, false]
+    );
+    assert_eq!(
+        [("s", "x"), ("m", "a")].map(|(key, name)| client.get_field(key, name).unwrap()),
+        [None, Some("1".into())]
+    );
 }
 
 #[test]

@@ -95,6 +95,24 @@ impl<K: Ord + Clone> EmptyRanges<K> {
             if range.excludes_start { Bound::Included(first) } else { Bound::Excluded(first) };
         Some(Jump { from, to: range.end.clone() })
     }
+
+    /// Returns the last empty range that begins before `end`, if a search from `start` meets it.
+    pub fn last_in(&self, (start, end): (Bound<&K>, Bound<&K>)) -> Option<Jump<K>> {
+        let ranges = self.lock();
+        let before = match end {
+            Bound::Included(end) | Bound::Excluded(end) => Bound::Excluded(end),
+            Bound::Unbounded => Bound::Unbounded,
+        };
+        let (first, range) = ranges.range((Bound::Unbounded, before)).next_back()?;
+        if matches!(start, Bound::Included(start) | Bound::Excluded(start) if range.end <= *start) {
+            return None;
+        }
+
+        let first = first.clone();
+        let from =
+            if range.excludes_start { Bound::Included(first) } else { Bound::Excluded(first) };
+        Some(Jump { from, to: range.end.clone() })
+    }
 }
 
 impl<K> EmptyRanges<K> {

@@ -19,6 +19,8 @@ pub(super) struct SessionClock {
     members: Option<TimeOfDay>,
     /// The local time at which the program created the next update, if it was queued before its submission.
     posted_ms: Option<u64>,
+    /// The time that all updates carry, whenever they are sent.
+    frozen_ms: Option<u64>,
 }
 
 impl SessionClock {
@@ -59,8 +61,18 @@ impl SessionClock {
         self.members = Some(TimeOfDay::new(now, time_ms));
     }
 
+    /// Returns the present time, and lets all updates carry it until the next call.
+    pub fn freeze(&mut self, now: Duration) -> u64 {
+        self.frozen_ms = None;
+        *self.frozen_ms.insert(self.time_ms(now))
+    }
+
     /// Returns the time for an update that is first sent now, in milliseconds since 1970.
     pub fn time_ms(&self, now: Duration) -> u64 {
+        if let Some(frozen_ms) = self.frozen_ms {
+            return frozen_ms;
+        }
+
         let local_ms = self.local.map_or(0, |local| local.at(now));
         let now_ms = match self.members {
             Some(members) => members.at(now),

@@ -369,6 +369,12 @@ impl Session {
         deadlines.into_iter().flatten().min()
     }
 
+    /// Returns the members' time in milliseconds since 1970, and lets all updates carry it until the next
+    /// call. Their times to live then end at deadlines that the caller knows exactly.
+    pub fn freeze_time(&mut self, now: Duration) -> u64 {
+        self.clock.freeze(now)
+    }
+
     /// Sets the local wall-clock time, in milliseconds since 1970. Updates carry this time until a member
     /// reports its own.
     ///

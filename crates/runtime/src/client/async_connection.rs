@@ -294,6 +294,12 @@ impl AsyncConnection {
         self.driver.lock().connection.statuses_from(result).into_iter().nth(replica.index())?
     }
 
+    /// See [`Session::freeze_time`](chinwag_node::client::Session::freeze_time).
+    pub fn freeze_time(&self) -> u64 {
+        let connection = &mut self.driver.lock().connection;
+        connection.session.freeze_time(connection.clock.now())
+    }
+
     /// Runs an operation of the session. Dropping the future cancels it.
     pub async fn execute(&self, operation: Operation) -> Result<Output, ClientError> {
         self.driver.execute(operation, None).await

@@ -29,6 +29,7 @@ mod driver;
 mod environment;
 mod lease;
 mod session_file;
+mod store;
 mod tools;
 
 pub use async_connection::AsyncConnection;

@@ -27,8 +27,8 @@ use chinwag_service::{
         json,
     },
     store::{
-        Blob, Cursor, ElementPage, Item, Page, ReadContext, Store, StoreAnswer, StoreOp,
-        StoreQuery, StoreValue, Version,
+        Blob, Cursor, Direction, ElementPage, Item, Page, PagedQuery, ReadContext, Store,
+        StoreAnswer, StoreOp, StoreQuery, StoreValue, Version,
     },
 };
 use serde::Deserialize;
@@ -254,6 +254,8 @@ pub struct ListParams {
     prefix: String,
     after: Option<String>,
     limit: Option<u32>,
+    #[serde(default)]
+    backward: bool,
 }
 
 /// Handles `GET /v1/kv`.
@@ -263,8 +265,8 @@ pub async fn entries(
     parameters: Parameters<ListParams>,
     headers: HeaderMap,
 ) -> Result {
-    let ListParams { prefix, after, limit } = valid(parameters)?;
-    let query = StoreQuery::Entries(Page { prefix, after, limit });
+    let ListParams { prefix, after, limit, backward } = valid(parameters)?;
+    let query = PagedQuery::Entries(Page { prefix, after, limit }).going(direction(backward));
     let sent = query.with_lookahead().expect("the query is for a page of keys");
 
     run_query(&api, &rights, &headers, erase_store(api.service(), sent)?, |answer, seen| {
@@ -292,6 +294,8 @@ pub fn respond_with_keys(query: &StoreQuery, answer: ErasedAnswer, seen: Session
 pub struct ElementsParams {
     after: Option<Cursor>,
     limit: Option<u32>,
+    #[serde(default)]
+    backward: bool,
 }
 
 /// Handles `GET /v1/elements/{key}`.
@@ -302,10 +306,14 @@ pub async fn elements(
     parameters: Parameters<ElementsParams>,
     headers: HeaderMap,
 ) -> Result {
-    let ElementsParams { after, limit } = valid(parameters)?;
-    let query =
-        erase_store(api.service(), StoreQuery::Elements(ElementPage { key, after, limit }))?;
+    let ElementsParams { after, limit, backward } = valid(parameters)?;
+    let query = PagedQuery::Elements(ElementPage { key, after, limit }).going(direction(backward));
+    let query = erase_store(api.service(), query)?;
     run_query(&api, &rights, &headers, query, respond_with_elements).await
+}
+
+fn direction(is_backward: bool) -> Direction {
+    if is_backward { Direction::Backward } else { Direction::Forward }
 }
 
 fn respond_with_elements(answer: ErasedAnswer, seen: SessionTokens) -> Result {

@@ -222,6 +222,16 @@ impl<T> Register<Timed<T>> {
         self.0.0.iter().filter_map(Change::deadline_ms).collect()
     }
 
+    /// Returns the time at which the last value expires, or `None` if one never does.
+    pub(crate) fn last_deadline_ms(&self) -> Option<u64> {
+        self.0.0.iter().try_fold(0, |last: u64, change| Some(last.max(change.deadline_ms()?)))
+    }
+
+    /// Returns the time at which each value expires.
+    pub(crate) fn value_deadlines(&self) -> impl Iterator<Item = Option<u64>> {
+        self.0.0.iter().map(Change::deadline_ms)
+    }
+
     pub(crate) fn is_overdue(&self, now_ms: u64) -> bool {
         self.0.0.iter().any(|change| change.is_overdue(now_ms))
     }

@@ -5,7 +5,7 @@
 //! explains *zones* and `zone_rows`, and `conditions.rs` explains *versions*.
 
 use super::{
-    Expired, StoreOp, Version,
+    Direction, Expired, StoreOp, Version,
     counters::AdditionName,
     deletions::Budget,
     requests::PLACE_BYTES,
@@ -92,19 +92,37 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
     }
 
     /// Returns the names and latest values of a key's rows, in ascending order.
-    pub fn values_after<'a>(
+    pub fn values<'a>(
+        &'a self,
+        key: &str,
+        stats: &CollectionStats,
+        hidden: Vec<&'a Timestamp>,
+    ) -> impl Iterator<Item = (N, T)> + use<'a, N, T> {
+        let rows = self.rows_after(key, stats, None, Direction::Forward, hidden);
+        rows.filter_map(|(name, row)| Some((name, row.latest()?.value.clone())))
+    }
+
+    /// Returns the visible rows of a key that follow `after` in a direction.
+    pub fn rows_after<'a>(
         &'a self,
         key: &str,
         stats: &CollectionStats,
         after: Option<&N>,
+        direction: Direction,
         hidden: Vec<&'a Timestamp>,
-    ) -> impl Iterator<Item = (N, Timed<T>)> + use<'a, N, T> {
-        let start = after.map_or(Bound::Included(N::least()), |name| Bound::Excluded(name.clone()));
-        let rows = self.rows(key, stats, start, hidden);
-        rows.filter_map(|(name, row)| Some((name, row.latest()?.clone())))
+    ) -> impl Iterator<Item = (N, Cow<'a, Register<Timed<T>>>)> + use<'a, N, T> {
+        let (mut start, mut end) = key_range(key, Bound::Included(N::least()));
+        if let Some(name) = after {
+            let bound = Bound::Excluded((key.to_owned(), name.clone()));
+            match direction {
+                Direction::Forward => start = bound,
+                Direction::Backward => end = bound,
+            }
+        }
+        self.scan((start, end), stats, direction, hidden)
     }
 
-    /// Returns the visible rows of a key from `start` on. If `stats` counts no rows, the table is not read.
+    /// Returns the visible rows of a key from `start` on.
     pub fn rows<'a>(
         &'a self,
         key: &str,
@@ -112,15 +130,28 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         start: Bound<N>,
         hidden: Vec<&'a Timestamp>,
     ) -> impl Iterator<Item = (N, Cow<'a, Register<Timed<T>>>)> + use<'a, N, T> {
+        self.scan(key_range(key, start), stats, Direction::Forward, hidden)
+    }
+
+    /// Returns the visible rows in a range of one key. If `stats` counts no rows, the table is not read.
+    fn scan<'a>(
+        &'a self,
+        range: (Bound<RowKey<N>>, Bound<RowKey<N>>),
+        stats: &CollectionStats,
+        direction: Direction,
+        hidden: Vec<&'a Timestamp>,
+    ) -> impl Iterator<Item = (N, Cow<'a, Register<Timed<T>>>)> + use<'a, N, T> {
         let rows = (stats.rows > 0).then(|| {
             let tombstones = hidden.clone();
             let deleted = move |(key, _): &(String, N)| {
-                tombstones
-                    .iter()
-                    .map(|seen| DeletedRange { seen, end: Some(end_of_key(key)) })
-                    .collect()
+                let whole_key = |seen| DeletedRange {
+                    seen,
+                    start: (key.clone(), N::least()),
+                    end: Some(end_of_key(key)),
+                };
+                tombstones.iter().copied().map(whole_key).collect()
             };
-            self.table.scan(key_range(key, start), deleted, move |_, row| visible(row, &hidden))
+            self.table.scan(range, direction, deleted, move |_, row| visible(row, &hidden))
         });
         rows.into_iter().flatten().map(|((_, name), row)| (name, row))
     }

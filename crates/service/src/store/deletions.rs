@@ -9,8 +9,8 @@
 //! `Store::tombstones`, and `Limits` in `mod.rs` sets the size of a step.
 
 use super::{
-    Collections, KeyRow, KeyStats, Store, ValueKind, collection::Name, counters::AdditionName,
-    zones::DeletedRange,
+    Collections, Direction, KeyRow, KeyStats, Store, ValueKind, collection::Name,
+    counters::AdditionName, zones::DeletedRange,
 };
 use crate::crdt::{Data, Place, Register};
 use chinwag_proto::{
@@ -126,14 +126,19 @@ impl Store {
     pub(super) fn visible_rows(
         &self,
         keys: (Bound<String>, Bound<String>),
+        direction: Direction,
     ) -> impl Iterator<Item = (String, Cow<'_, KeyRow>)> {
         let deleted = |key: &String| {
             let prefixes = self.tombstones.matching_prefixes(key);
             prefixes
-                .map(|(prefix, seen)| DeletedRange { seen, end: end_of_prefix(prefix) })
+                .map(|(prefix, seen)| DeletedRange {
+                    seen,
+                    start: prefix.to_string(),
+                    end: end_of_prefix(prefix),
+                })
                 .collect()
         };
-        self.keys.scan(keys, deleted, |key, row| self.visible(key, row))
+        self.keys.scan(keys, direction, deleted, |key, row| self.visible(key, row))
     }
 
     fn visible<'a>(&self, key: &str, row: Cow<'a, KeyRow>) -> Option<Cow<'a, KeyRow>> {
@@ -306,8 +311,10 @@ impl Serialize for VisibleStore<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let Store { collections: Collections { counters, sets, maps, lists }, tombstones, .. } =
             self.0;
-        let entries =
-            self.0.visible_rows((Bound::Unbounded, Bound::Unbounded)).map(|(key, key_row)| {
+        let entries = self
+            .0
+            .visible_rows((Bound::Unbounded, Bound::Unbounded), Direction::Forward)
+            .map(|(key, key_row)| {
                 let rows = key_row.stats.as_ref().map(|stats| {
                     (
                         counters.serialized(

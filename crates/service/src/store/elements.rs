@@ -1,13 +1,14 @@
 //! Pagination within one key, for a set, map or list that is too large for one answer. The same cursors page
-//! through a key's concurrent values and a counter's additions. Pages of keys are defined in `requests.rs`.
+//! through a key's concurrent values and a counter's additions. Pages of keys are defined in `pages.rs`.
 
 use super::{
-    KeyStats, PAGE_BYTES, Store, StoreValue, ValueKind,
+    Collections, Direction, KeyRow, KeyStats, PAGE_BYTES, Store, StoreValue, ValueKind,
     collection::Name,
     counters::{AdditionName, LAST_ID},
     requests::PLACE_BYTES,
 };
-use crate::crdt::{Place, Rank, Timed};
+use crate::crdt::{Place, Rank, Register, Timed};
+use chinwag_proto::service::Datum;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, str::FromStr};
 
@@ -28,7 +29,8 @@ pub struct ElementPage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Elements {
     /// The elements of this page. After concurrent updates of different kinds, a key can hold a set, a map
-    /// and a list side by side, and they are returned in that order.
+    /// and a list side by side, and they are returned in that order. A backward page has the reverse order,
+    /// and a map of its own for each field.
     pub values: Vec<StoreValue>,
     /// The number of all elements of the key, on all pages.
     pub total: u64,
@@ -69,55 +71,195 @@ impl Cursor {
     }
 }
 
+/// One element, addition or concurrent value of a key.
+pub(super) struct Element {
+    pub cursor: ElementCursor,
+    pub value: StoreValue,
+    pub ttl_ms: Option<u64>,
+    /// The time at which it expires, in milliseconds since 1970.
+    pub deadline_ms: Option<u64>,
+}
+
+impl ElementPage {
+    /// Returns the page that continues after this answer, unless it is complete or has reached the limit.
+    pub(super) fn next(self, answer: &Elements) -> Option<Self> {
+        let after = Some(answer.next.clone()?);
+        let limit = self.limit.map(|limit| limit.saturating_sub(answer.count() as u32));
+        (limit != Some(0)).then_some(Self { after, limit, ..self })
+    }
+}
+
 impl Store {
-    /// Returns a page of the concurrent texts and bytes of a key.
-    pub(super) fn concurrent_values(
-        &self,
-        key: &str,
-        after: Option<Rank>,
-        limit: Option<u32>,
-    ) -> Elements {
+    pub(super) fn elements(&self, page: &ElementPage, direction: Direction) -> Elements {
+        let ElementPage { key, after, limit } = page;
         let Some(key_row) = self.visible_row(key) else { return Elements::default() };
-        let all = key_row.text.ranks().map(Some).zip(key_row.text.values());
-        let values = all.filter(|(rank, _)| *rank > after).map(|(rank, timed)| {
-            (ElementCursor::Value(rank), timed.value.clone().into(), timed.ttl_ms)
-        });
-        Elements::fill(values, limit, key_row.text.ranks().count() as u64)
+        let stats = key_row.stats.clone().unwrap_or_default();
+
+        // These two are few or are read by exports, so they go forward in any case.
+        match after.as_ref().map(|cursor| &cursor.0) {
+            Some(ElementCursor::Counter(name)) => {
+                let total = stats.counter.expiring_rows + u64::from(stats.has_lasting_sum());
+                Elements::fill(
+                    self.additions(key, &stats, *name),
+                    *limit,
+                    total,
+                    Direction::Forward,
+                )
+            }
+            Some(ElementCursor::Value(rank)) => {
+                let total = key_row.text.ranks().count() as u64;
+                Elements::fill(key_row.concurrent_values(*rank), *limit, total, Direction::Forward)
+            }
+            after => {
+                let elements = self.collection_elements(key, &stats, after, direction);
+                Elements::fill(elements, *limit, stats.element_count(), direction)
+            }
+        }
     }
 
-    /// Returns a page of the parts of a counter: see [`Cursor::before_counter`].
-    pub(super) fn counter_parts(
-        &self,
+    /// Returns the elements of the set, the map and the list of a key that follow a cursor.
+    pub(super) fn collection_elements<'a>(
+        &'a self,
+        key: &str,
+        stats: &KeyStats,
+        after: Option<&ElementCursor>,
+        direction: Direction,
+    ) -> impl Iterator<Item = Element> + use<'a> {
+        let Collections { sets, maps, lists, .. } = &self.collections;
+        let hidden = |kind| self.tombstones.hiding(key, kind);
+
+        // The kinds are numbered in their order. A cursor has passed those before its own.
+        let (own_kind, in_set, in_map, in_list) = match after {
+            None => (None, None, None, None),
+            Some(ElementCursor::Set(element)) => (Some(0), Some(element), None, None),
+            Some(ElementCursor::Map(field)) => (Some(1), None, Some(field), None),
+            Some(ElementCursor::List(place)) => (Some(2), None, None, Some(place)),
+            Some(ElementCursor::Counter(_) | ElementCursor::Value(_)) => {
+                (Some(3), None, None, None)
+            }
+        };
+
+        let set = sets.rows_after(key, &stats.set, in_set, direction, hidden(ValueKind::Set));
+        let set = set.filter_map(|(element, row)| {
+            Element::from_row(ElementCursor::Set(element.clone()), &row, |()| {
+                StoreValue::Set(vec![element])
+            })
+        });
+        let map = maps.rows_after(key, &stats.map, in_map, direction, hidden(ValueKind::Map));
+        let map = map.filter_map(|(field, row)| {
+            Element::from_row(ElementCursor::Map(field.clone()), &row, |text| {
+                StoreValue::Map([(field, text)].into())
+            })
+        });
+        let list = lists.rows_after(key, &stats.list, in_list, direction, hidden(ValueKind::List));
+        let list = list.filter_map(|(place, row)| {
+            Element::from_row(ElementCursor::List(place.clone()), &row, |text| {
+                StoreValue::List(vec![(place, text)])
+            })
+        });
+
+        let mut kinds: Vec<Box<dyn Iterator<Item = Element>>> =
+            vec![Box::new(set), Box::new(map), Box::new(list)];
+        match direction {
+            Direction::Forward => drop(kinds.drain(..own_kind.unwrap_or(0))),
+            Direction::Backward => {
+                kinds.truncate(own_kind.unwrap_or(3) + 1);
+                kinds.reverse();
+            }
+        }
+        kinds.into_iter().flatten()
+    }
+
+    /// Returns the parts of a counter that follow `after`: see [`Cursor::before_counter`].
+    pub(super) fn additions<'a>(
+        &'a self,
         key: &str,
         stats: &KeyStats,
         after: AdditionName,
-        limit: Option<u32>,
-    ) -> Elements {
+    ) -> impl Iterator<Item = Element> + use<'a> {
         let KeyStats { counter, folded, .. } = stats;
-        let rows = |after| {
-            self.collections.counters.values_after(
-                key,
-                counter,
-                after,
-                self.tombstones.hiding(key, ValueKind::Counter),
-            )
-        };
+        let counters = &self.collections.counters;
+        let hidden = || self.tombstones.hiding(key, ValueKind::Counter);
 
         // This name sorts after all additions that never expire, and before all that do.
         let sum_name = (0, LAST_ID);
-        let has_sum = counter.rows > counter.expiring_rows || folded.latest().is_some();
-        let sum = (has_sum && after < sum_name).then(|| {
-            let lasting = rows(None).take_while(|(name, _)| *name <= sum_name);
-            let unfolded: i128 = lasting.map(|(_, addition)| addition.value).sum();
-            let value = unfolded + folded.latest().map_or(0, |folded| folded.total);
-            (sum_name, Timed { value, ttl_ms: None })
+        let sum = (stats.has_lasting_sum() && after < sum_name).then(|| {
+            let lasting =
+                counters.values(key, counter, hidden()).take_while(|(name, _)| *name <= sum_name);
+            let unfolded: i128 = lasting.map(|(_, amount)| amount).sum();
+            let value =
+                StoreValue::Counter(unfolded + folded.latest().map_or(0, |folded| folded.total));
+            Element {
+                cursor: ElementCursor::Counter(sum_name),
+                value,
+                ttl_ms: None,
+                deadline_ms: None,
+            }
         });
 
-        let start = after.max(sum_name);
-        let parts = sum.into_iter().chain(rows(Some(&start))).map(|(name, timed)| {
-            (ElementCursor::Counter(name), StoreValue::Counter(timed.value), timed.ttl_ms)
+        let rows = counters.rows_after(
+            key,
+            counter,
+            Some(&after.max(sum_name)),
+            Direction::Forward,
+            hidden(),
+        );
+        let expiring = rows.filter_map(|(name, row)| {
+            Element::from_row(ElementCursor::Counter(name), &row, StoreValue::Counter)
         });
-        Elements::fill(parts, limit, counter.expiring_rows + u64::from(has_sum))
+        sum.into_iter().chain(expiring)
+    }
+}
+
+impl KeyStats {
+    fn has_lasting_sum(&self) -> bool {
+        self.foldable_rows() > 0 || self.folded.latest().is_some()
+    }
+}
+
+impl KeyRow {
+    /// Returns the concurrent texts and bytes that follow `after`.
+    pub(super) fn concurrent_values(&self, after: Option<Rank>) -> impl Iterator<Item = Element> {
+        let all =
+            self.text.ranks().map(Some).zip(self.text.values()).zip(self.text.value_deadlines());
+        all.filter(move |((rank, _), _)| *rank > after).map(|((rank, timed), deadline_ms)| {
+            Element {
+                cursor: ElementCursor::Value(rank),
+                value: timed.value.clone().into(),
+                ttl_ms: timed.ttl_ms,
+                deadline_ms,
+            }
+        })
+    }
+}
+
+impl Element {
+    /// Returns the latest value of a row. It lasts as long as any of the row's concurrent writes.
+    fn from_row<T: Datum>(
+        cursor: ElementCursor,
+        row: &Register<Timed<T>>,
+        convert: impl FnOnce(T) -> StoreValue,
+    ) -> Option<Self> {
+        let Timed { value, ttl_ms } = row.latest()?.clone();
+        Some(Self { cursor, value: convert(value), ttl_ms, deadline_ms: row.last_deadline_ms() })
+    }
+
+    /// Returns the bytes that it takes in a page.
+    pub fn bytes(&self) -> usize {
+        self.cursor.bytes() + self.value.bytes() + self.ttl_ms.map_or(0, |ms| size_of_val(&ms))
+    }
+}
+
+impl StoreValue {
+    /// Adds the elements of a collection of the same kind. Returns any other value.
+    pub(super) fn extend(&mut self, more: Self) -> Option<Self> {
+        match (self, more) {
+            (Self::Set(set), Self::Set(more)) => set.extend(more),
+            (Self::Map(map), Self::Map(more)) => map.extend(more),
+            (Self::List(list), Self::List(more)) => list.extend(more),
+            (_, other) => return Some(other),
+        }
+        None
     }
 }
 
@@ -127,20 +269,20 @@ impl Store {
 pub struct NoCursor;
 
 impl Elements {
-    /// Fills a page from ascending elements, each given as its cursor, value and time to live. Reads one
-    /// extra element to find out whether another page follows.
-    pub(super) fn fill(
-        mut elements: impl Iterator<Item = (ElementCursor, StoreValue, Option<u64>)>,
+    /// Fills a page. Reads one extra element to find out whether another page follows.
+    fn fill(
+        mut elements: impl Iterator<Item = Element>,
         limit: Option<u32>,
         total: u64,
+        direction: Direction,
     ) -> Self {
         let mut page = Self { total, ..Self::default() };
         let mut bytes = 0;
-        for (cursor, value, ttl_ms) in elements.by_ref().take(limit.unwrap_or(u32::MAX) as usize) {
-            bytes += cursor.bytes() + value.bytes() + ttl_ms.map_or(0, |ms| size_of_val(&ms));
-            page.next = Some(Cursor(cursor));
-            page.push(value);
-            page.ttls_ms.push(ttl_ms);
+        for element in elements.by_ref().take(limit.unwrap_or(u32::MAX) as usize) {
+            bytes += element.bytes();
+            page.next = Some(Cursor(element.cursor));
+            page.push(element.value, direction);
+            page.ttls_ms.push(element.ttl_ms);
             if bytes >= PAGE_BYTES {
                 break;
             }
@@ -160,13 +302,14 @@ impl Elements {
         self.values.iter().map(|value| value.element_count().unwrap_or(1)).sum()
     }
 
-    fn push(&mut self, value: StoreValue) {
-        match (self.values.last_mut(), value) {
-            (Some(StoreValue::Set(set)), StoreValue::Set(more)) => set.extend(more),
-            (Some(StoreValue::Map(map)), StoreValue::Map(more)) => map.extend(more),
-            (Some(StoreValue::List(list)), StoreValue::List(more)) => list.extend(more),
-            (_, value) => self.values.push(value),
-        }
+    fn push(&mut self, value: StoreValue, direction: Direction) {
+        // A map would sort its fields again.
+        let is_separate = direction == Direction::Backward && matches!(value, StoreValue::Map(_));
+        let rest = match self.values.last_mut() {
+            Some(last) if !is_separate => last.extend(value),
+            _ => Some(value),
+        };
+        self.values.extend(rest);
     }
 }
 

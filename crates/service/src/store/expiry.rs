@@ -3,8 +3,8 @@
 //! `locks.rs`.
 
 use super::{
-    Collections, ElementPage, KeyRow, Page, Store, StoreOp, StoreQuery, batch::ValueKind,
-    counters::AdditionName,
+    Collections, Direction, ElementPage, KeyRow, Page, PagedQuery, Store, StoreOp, StoreQuery,
+    batch::ValueKind, counters::AdditionName,
 };
 use crate::crdt::{Expiry, Place};
 use chinwag_proto::service::{AppliedUpdate, Recent, Service};
@@ -50,9 +50,9 @@ impl Store {
 
     /// Returns whether a key that this query reads has an overdue value, element or addition.
     pub(super) fn has_overdue(&self, query: &StoreQuery, now_ms: u64) -> bool {
-        let in_page = |page: &Page| {
-            // The keys alone fill a page later than with their values, so these are no fewer.
-            let rows = page.take(self.visible_rows(page.keys()), |(key, _)| key.len());
+        // The keys alone fill a page later than with their values, so these are no fewer.
+        let in_page = |page: &Page, direction| {
+            let rows = page.take(self.rows_in(page, direction), |(key, _)| key.len());
             rows.iter().any(|(key, row)| self.is_overdue(key, row, now_ms))
         };
         let in_key = |key: &String| {
@@ -63,15 +63,22 @@ impl Store {
             StoreQuery::Get(key)
             | StoreQuery::Lookup(key)
             | StoreQuery::Elements(ElementPage { key, .. })
+            | StoreQuery::Backward(PagedQuery::Elements(ElementPage { key, .. }))
+            | StoreQuery::Length(key)
             | StoreQuery::Element { key, .. } => in_key(key),
             StoreQuery::Read(keys) => keys.iter().any(in_key),
             StoreQuery::Keys(page) | StoreQuery::Entries(page) | StoreQuery::Scan(page) => {
-                in_page(page)
+                in_page(page, Direction::Forward)
             }
+            StoreQuery::Backward(
+                PagedQuery::Keys(page) | PagedQuery::Entries(page) | PagedQuery::Scan(page),
+            ) => in_page(page, Direction::Backward),
+            // These come with their deadlines.
+            StoreQuery::Parts(_) => false,
             // A subscriber has all pages, which are too many to search. So try the most overdue values too.
             StoreQuery::Changes(prefix) => {
                 let is_read = |op: StoreOp| Self::concerns(&op, query) == Some(true);
-                in_page(&Page { prefix: prefix.clone(), ..Page::default() })
+                in_page(&Page { prefix: prefix.clone(), ..Page::default() }, Direction::Forward)
                     || self.next_expiry(Recent::all(now_ms)).is_some_and(is_read)
             }
         }

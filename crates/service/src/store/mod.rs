@@ -17,6 +17,7 @@
 //! | `deletions.rs`, `zones.rs` | *tombstones* for large deletions, and *zones*, by which scans skip them |
 //! | `expiry.rs` | values with a time to live |
 //! | `locks.rs` | locks with leases, and the *places* in their queues |
+//! | `pages.rs`, `parts.rs` | pages of keys, in either direction; all data with deadlines, for an export |
 //! | `watch.rs` | subscriptions to a prefix; *renewals*, which rewrite an expiring value unchanged |
 
 mod admission;
@@ -29,6 +30,8 @@ mod deletions;
 mod elements;
 mod expiry;
 mod locks;
+mod pages;
+mod parts;
 mod requests;
 #[cfg(test)]
 mod tests;
@@ -41,9 +44,10 @@ pub use counters::{FOLD_AFTER_MS, Fold};
 pub use elements::{Cursor, ElementPage, Elements, NoCursor};
 pub use expiry::Expired;
 pub use locks::{Eviction, LOCK_QUEUE_MAX};
+pub use pages::{Direction, PAGE_BYTES, Page, PagedQuery};
+pub use parts::{Part, PartCursor, PartPage, Parts};
 pub use requests::{
-    BATCH_LEN_MAX, Blob, Item, PAGE_BYTES, Page, StoreAnswer, StoreOp, StoreQuery, StoreValue,
-    TTL_MS_MAX, binary,
+    BATCH_LEN_MAX, Blob, Item, StoreAnswer, StoreOp, StoreQuery, StoreValue, TTL_MS_MAX, binary,
 };
 pub use watch::Changes;
 
@@ -60,16 +64,11 @@ use chinwag_proto::{
 };
 use collection::{Collection, CollectionStats};
 use counters::{AdditionName, FoldProgress, FoldedSum};
-use deletions::{Budget, Tombstones, VisibleStore, end_of_prefix};
+use deletions::{Budget, Tombstones, VisibleStore};
 use derive_where::derive_where;
-use elements::ElementCursor;
-use requests::{abridged, entry_bytes};
+use requests::abridged;
 use serde::{Deserialize, Serialize};
-use std::{
-    borrow::Cow,
-    collections::{BTreeMap, BTreeSet},
-    ops::Bound,
-};
+use std::collections::{BTreeMap, BTreeSet};
 use watch::Renewals;
 use zones::ZonedTable;
 
@@ -211,7 +210,8 @@ struct Collections {
 
 impl Service for Store {
     const NAME: &str = "kv";
-    const VERSION: u32 = 8;
+    const VERSION: u32 = 9;
+    const COMPATIBLE_SINCE: u32 = 8;
     const REPLACES_LATEST: bool = true;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = StoreOp;
@@ -426,9 +426,9 @@ impl Service for Store {
     }
 
     fn validate_subscription(query: &StoreQuery) -> Result<(), String> {
-        if matches!(query, StoreQuery::Keys(_) | StoreQuery::Entries(_) | StoreQuery::Scan(_)) {
+        if query.page().is_some() || matches!(query, StoreQuery::Parts(_)) {
             return Err(
-                "a watch of `keys`, `entries` or `scan` would show only one page: watch `changes` \
+                "a watch of `keys`, `entries`, `scan` or `parts` would show only one page: watch `changes` \
                  of the prefix, which has all keys"
                     .into(),
             );
@@ -508,11 +508,19 @@ impl Service for Store {
             StoreQuery::Get(key)
             | StoreQuery::Lookup(key)
             | StoreQuery::Elements(ElementPage { key, .. })
+            | StoreQuery::Backward(PagedQuery::Elements(ElementPage { key, .. }))
+            | StoreQuery::Length(key)
             | StoreQuery::Element { key, .. } => vec![Keys::One(key)],
             StoreQuery::Read(keys) => keys.iter().map(|key| Keys::One(key)).collect(),
             StoreQuery::Keys(Page { prefix, .. })
             | StoreQuery::Entries(Page { prefix, .. })
             | StoreQuery::Scan(Page { prefix, .. })
+            | StoreQuery::Backward(
+                PagedQuery::Keys(Page { prefix, .. })
+                | PagedQuery::Entries(Page { prefix, .. })
+                | PagedQuery::Scan(Page { prefix, .. }),
+            )
+            | StoreQuery::Parts(PartPage { prefix, .. })
             | StoreQuery::Changes(prefix) => vec![Keys::Prefix(prefix)],
         }
     }
@@ -553,7 +561,11 @@ impl Service for Store {
                 }
                 Some(StoreAnswer::Items(items))
             }
-            StoreAnswer::Keys(_) | StoreAnswer::Elements(_) | StoreAnswer::Changes(_) => None,
+            StoreAnswer::Keys(_)
+            | StoreAnswer::Elements(_)
+            | StoreAnswer::Changes(_)
+            | StoreAnswer::Length(_)
+            | StoreAnswer::Parts(_) => None,
         }
     }
 
@@ -696,29 +708,26 @@ impl Service for Store {
                 let values = self.visible_row(key).map(|key_row| self.values(key, &key_row));
                 StoreAnswer::Values(values.unwrap_or_default())
             }
-            // Without tombstones, every stored key is visible, so no value has to be read.
-            StoreQuery::Keys(page) if self.tombstones.is_empty() => {
-                let keys = self.keys.rows.range_keys(page.keys()).map(Cow::into_owned);
-                StoreAnswer::Keys(page.take(keys, String::len))
-            }
-            StoreQuery::Keys(page) => {
-                let keys = self.visible_rows(page.keys()).map(|(key, _)| key);
-                StoreAnswer::Keys(page.take(keys, String::len))
-            }
-            StoreQuery::Entries(page) => {
-                let rows = self.visible_rows(page.keys());
-                let entries = rows.map(|(key, row)| (key.clone(), self.values(&key, &row)));
-                StoreAnswer::Entries(page.take(entries, entry_bytes))
-            }
-            StoreQuery::Scan(page) => {
-                let items = self.visible_rows(page.keys()).map(|(key, row)| self.item(&key, &row));
-                StoreAnswer::Items(page.take(items, Item::bytes))
-            }
+            StoreQuery::Keys(page) => self.keys_in(page, Direction::Forward),
+            StoreQuery::Entries(page) => self.entries_in(page, Direction::Forward),
+            StoreQuery::Scan(page) => self.items_in(page, Direction::Forward),
             StoreQuery::Read(keys) => StoreAnswer::Items(self.read(keys)),
             StoreQuery::Changes(prefix) => {
                 self.answer(&StoreQuery::Scan(Page { prefix: prefix.clone(), ..Page::default() }))
             }
-            StoreQuery::Elements(page) => StoreAnswer::Elements(self.elements(page)),
+            StoreQuery::Elements(page) => {
+                StoreAnswer::Elements(self.elements(page, Direction::Forward))
+            }
+            StoreQuery::Backward(query) => match query {
+                PagedQuery::Keys(page) => self.keys_in(page, Direction::Backward),
+                PagedQuery::Entries(page) => self.entries_in(page, Direction::Backward),
+                PagedQuery::Scan(page) => self.items_in(page, Direction::Backward),
+                PagedQuery::Elements(page) => {
+                    StoreAnswer::Elements(self.elements(page, Direction::Backward))
+                }
+            },
+            StoreQuery::Length(key) => StoreAnswer::Length(self.stats(key).element_count()),
+            StoreQuery::Parts(page) => StoreAnswer::Parts(self.parts(page)),
             StoreQuery::Element { key, name } => {
                 let Collections { sets, maps, .. } = &self.collections;
                 let element = sets.get(key, name, &self.tombstones.hiding(key, ValueKind::Set));
@@ -728,31 +737,6 @@ impl Service for Store {
                 StoreAnswer::Values(element.into_iter().chain(field.map(StoreValue::Map)).collect())
             }
         }
-    }
-}
-
-impl Page {
-    /// Returns the range of the page. It ignores `after` if that is before the prefix.
-    fn keys(&self) -> (Bound<String>, Bound<String>) {
-        let start = match &self.after {
-            Some(after) if *after >= self.prefix => Bound::Excluded(after.clone()),
-            _ => Bound::Included(self.prefix.clone()),
-        };
-        (start, end_of_prefix(&self.prefix).map_or(Bound::Unbounded, Bound::Excluded))
-    }
-
-    /// Returns the first entries, up to the limit or to the one that fills the page.
-    fn take<T>(&self, entries: impl Iterator<Item = T>, size: impl Fn(&T) -> usize) -> Vec<T> {
-        let mut bytes = 0;
-        let mut page = Vec::new();
-        for entry in entries.take(self.limit.map_or(usize::MAX, |limit| limit as usize)) {
-            bytes += size(&entry);
-            page.push(entry);
-            if bytes >= PAGE_BYTES {
-                break;
-            }
-        }
-        page
     }
 }
 
@@ -967,18 +951,9 @@ impl Store {
         let KeyStats { counter, folded, set, map, list } = &**stats;
         let Collections { sets, maps, lists, .. } = &self.collections;
         let hidden = |kind| self.tombstones.hiding(key, kind);
-        let elements = || {
-            sets.values_after(key, set, None, hidden(ValueKind::Set)).map(|(element, _)| element)
-        };
-        let fields = || {
-            maps.values_after(key, map, None, hidden(ValueKind::Map))
-                .map(|(field, text)| (field, text.value))
-        };
-        let items = || {
-            lists
-                .values_after(key, list, None, hidden(ValueKind::List))
-                .map(|(place, text)| (place, text.value))
-        };
+        let elements = || sets.values(key, set, hidden(ValueKind::Set)).map(|(element, _)| element);
+        let fields = || maps.values(key, map, hidden(ValueKind::Map));
+        let items = || lists.values(key, list, hidden(ValueKind::List));
 
         let sum = counter.total + folded.latest().map_or(0, |folded| folded.total);
         let kinds = [
@@ -990,49 +965,17 @@ impl Store {
         kinds.into_iter().flatten().chain(texts).collect()
     }
 
-    fn elements(&self, ElementPage { key, after, limit }: &ElementPage) -> Elements {
-        let stats = self.visible_row(key).and_then(|key_row| key_row.stats.clone());
-        let stats = stats.unwrap_or_default();
-        let KeyStats { set, map, list, .. } = &*stats;
-        let Collections { sets, maps, lists, .. } = &self.collections;
-
-        // For the set and the map, `None` skips the collection and `Some(None)` reads it from its beginning.
-        // The list comes last, so it is never skipped.
-        let (in_set, in_map, in_list) = match after.as_ref().map(|cursor| &cursor.0) {
-            None => (Some(None), Some(None), None),
-            Some(ElementCursor::Set(element)) => (Some(Some(element)), Some(None), None),
-            Some(ElementCursor::Map(field)) => (None, Some(Some(field)), None),
-            Some(ElementCursor::List(place)) => (None, None, Some(place)),
-            Some(ElementCursor::Counter(name)) => {
-                return self.counter_parts(key, &stats, *name, *limit);
-            }
-            Some(ElementCursor::Value(rank)) => return self.concurrent_values(key, *rank, *limit),
-        };
-
-        let hidden = |kind| self.tombstones.hiding(key, kind);
-        let elements = in_set
-            .into_iter()
-            .flat_map(|after| sets.values_after(key, set, after, hidden(ValueKind::Set)));
-        let fields = in_map
-            .into_iter()
-            .flat_map(|after| maps.values_after(key, map, after, hidden(ValueKind::Map)));
-        let items = lists.values_after(key, list, in_list, hidden(ValueKind::List));
-
-        let elements = elements.map(|(element, Timed { ttl_ms, .. })| {
-            (ElementCursor::Set(element.clone()), StoreValue::Set(vec![element]), ttl_ms)
-        });
-        let fields = fields.map(|(field, Timed { value, ttl_ms })| {
-            (ElementCursor::Map(field.clone()), StoreValue::Map([(field, value)].into()), ttl_ms)
-        });
-        let items = items.map(|(place, Timed { value, ttl_ms })| {
-            (ElementCursor::List(place.clone()), StoreValue::List(vec![(place, value)]), ttl_ms)
-        });
-
-        Elements::fill(elements.chain(fields).chain(items), *limit, set.rows + map.rows + list.rows)
+    /// Returns the statistics of a key's visible rows.
+    fn stats(&self, key: &str) -> Box<KeyStats> {
+        self.visible_row(key).and_then(|key_row| key_row.stats.clone()).unwrap_or_default()
     }
 }
 
 impl KeyStats {
+    fn element_count(&self) -> u64 {
+        self.set.rows + self.map.rows + self.list.rows
+    }
+
     /// Returns the number of additions that never expire, because only those can be folded.
     fn foldable_rows(&self) -> u64 {
         self.counter.rows - self.counter.expiring_rows

@@ -5,7 +5,8 @@
 //! *ordered*: they go through consensus, whose leader can decline them.
 
 use super::{
-    Changes, Condition, ElementPage, Elements, Eviction, Expired, Fold, ReadContext, Version,
+    Changes, Condition, ElementPage, Elements, Eviction, Expired, Fold, PAGE_BYTES, Page,
+    PagedQuery, PartPage, Parts, ReadContext, Version,
 };
 use crate::crdt::{Expiry, Place};
 use serde::{Deserialize, Deserializer, Serialize, de};
@@ -315,6 +316,20 @@ impl StoreOp {
         }
     }
 
+    /// Returns the time to live for changing it, if this operation writes a value that can have one.
+    #[doc(hidden)]
+    pub fn ttl_ms_mut(&mut self) -> Option<&mut Option<u64>> {
+        match self {
+            Self::Write { ttl_ms, .. }
+            | Self::Add { ttl_ms, .. }
+            | Self::Insert { ttl_ms, .. }
+            | Self::SetField { ttl_ms, .. }
+            | Self::Push { ttl_ms, .. }
+            | Self::PushBetween { ttl_ms, .. } => Some(ttl_ms),
+            _ => None,
+        }
+    }
+
     /// Returns the prefix that a `DeletePrefix` deletes, the empty prefix for `DeleteAll`, and otherwise
     /// `None`.
     #[doc(hidden)]
@@ -400,6 +415,13 @@ pub enum StoreQuery {
     /// [`StoreValue::TooLarge`] stands for all but the latest, and [`super::Cursor::before_values`] reads
     /// them.
     Lookup(String),
+    /// A page of keys or elements in descending order, such as the last entries of a list. It starts at the
+    /// end, or else below its `after`.
+    Backward(PagedQuery),
+    /// The number of elements of the set, map or list of one key.
+    Length(String),
+    /// All data under a prefix, page by page, with the time at which each part expires.
+    Parts(PartPage),
 }
 
 /// Deserializes the keys of a query and limits their number, because a replica compares each update with all
@@ -424,124 +446,7 @@ impl StoreQuery {
             "the query has {len} keys, and the store allows {BATCH_LEN_MAX}: divide it, or use a prefix"
         ))
     }
-
-    /// Returns the query that continues after `answer`, or `None` if the answer is complete or has reached
-    /// the limit of this query.
-    pub fn next_page(&self, answer: &StoreAnswer) -> Option<Self> {
-        let (count, last, bytes) = match answer {
-            StoreAnswer::Value(_) | StoreAnswer::Values(_) | StoreAnswer::Changes(_) => {
-                return None;
-            }
-            StoreAnswer::Elements(elements) => return self.next_elements(elements),
-            StoreAnswer::Keys(keys) => {
-                (keys.len(), keys.last()?, keys.iter().map(String::len).sum::<usize>())
-            }
-            StoreAnswer::Items(all) => {
-                (all.len(), &all.last()?.key, all.iter().map(Item::bytes).sum())
-            }
-            StoreAnswer::Entries(all) => {
-                (all.len(), &all.last()?.0, all.iter().map(entry_bytes).sum())
-            }
-        };
-
-        let next = |page: &Page| {
-            let limit = page.limit.map(|limit| limit.saturating_sub(count as u32));
-            let is_cut_off = bytes >= PAGE_BYTES && limit != Some(0);
-            is_cut_off.then(|| Page {
-                prefix: page.prefix.clone(),
-                after: Some(last.clone()),
-                limit,
-            })
-        };
-
-        match self {
-            Self::Get(_)
-            | Self::Lookup(_)
-            | Self::Elements(_)
-            | Self::Element { .. }
-            | Self::Read(_) => None,
-            Self::Changes(prefix) => {
-                next(&Page { prefix: prefix.clone(), ..Page::default() }).map(Self::Scan)
-            }
-            Self::Scan(page) => next(page).map(Self::Scan),
-            Self::Keys(page) => next(page).map(Self::Keys),
-            Self::Entries(page) => next(page).map(Self::Entries),
-        }
-    }
-
-    /// Returns the query to send in place of this one, so that [`StoreQuery::end_page`] can tell whether more
-    /// keys follow the limit. It asks for one more key. Returns `None` unless this query is for a page of
-    /// keys.
-    pub fn with_lookahead(&self) -> Option<Self> {
-        let longer = |page: &Page| Page {
-            limit: page.limit.map(|limit| limit.saturating_add(1)),
-            ..page.clone()
-        };
-
-        match self {
-            Self::Keys(page) => Some(Self::Keys(longer(page))),
-            Self::Entries(page) => Some(Self::Entries(longer(page))),
-            Self::Scan(page) => Some(Self::Scan(longer(page))),
-            Self::Changes(_) => Some(self.clone()),
-            Self::Get(_)
-            | Self::Lookup(_)
-            | Self::Elements(_)
-            | Self::Element { .. }
-            | Self::Read(_) => None,
-        }
-    }
-
-    /// Cuts the answer to [`StoreQuery::with_lookahead`] down to the limit of this query. Returns the
-    /// [`Page::after`] of the next page, or `None` if no key follows.
-    ///
-    /// The next page is empty if the very last key has filled this one to [`PAGE_BYTES`].
-    pub fn end_page(&self, answer: &mut StoreAnswer) -> Option<String> {
-        let limit = self.page().and_then(|page| page.limit).map_or(usize::MAX, |max| max as usize);
-        match answer {
-            StoreAnswer::Keys(all) if all.len() > limit => {
-                all.truncate(limit);
-                all.last().cloned()
-            }
-            StoreAnswer::Entries(all) if all.len() > limit => {
-                all.truncate(limit);
-                all.last().map(|(key, _)| key.clone())
-            }
-            StoreAnswer::Items(all) if all.len() > limit => {
-                all.truncate(limit);
-                all.last().map(|item| item.key.clone())
-            }
-            _ => self.with_lookahead()?.next_page(answer)?.page()?.after.clone(),
-        }
-    }
-
-    fn page(&self) -> Option<&Page> {
-        let (Self::Keys(page) | Self::Entries(page) | Self::Scan(page)) = self else { return None };
-        Some(page)
-    }
-
-    fn next_elements(&self, elements: &Elements) -> Option<Self> {
-        let Self::Elements(ElementPage { key, limit, .. }) = self else { return None };
-        let after = Some(elements.next.clone()?);
-        let limit = limit.map(|limit| limit.saturating_sub(elements.count() as u32));
-        (limit != Some(0)).then(|| Self::Elements(ElementPage { key: key.clone(), after, limit }))
-    }
 }
-
-/// Selects keys in ascending order.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Page {
-    /// Selects only the keys with this prefix.
-    pub prefix: String,
-    /// The page starts after this key. Pass the last key of the previous page, or `None` at first.
-    pub after: Option<String>,
-    /// The maximum number of keys. A page also ends once its size reaches [`PAGE_BYTES`].
-    pub limit: Option<u32>,
-}
-
-/// The target size of a page, in bytes. The entry that reaches it is the last one, so that the page fits into
-/// an answer.
-pub const PAGE_BYTES: usize = 32 << 10;
 
 /// The result of a [`StoreQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -550,18 +455,22 @@ pub enum StoreAnswer {
     /// The values of a key, with the latest one last. There are several after concurrent writes, and none if
     /// the key is absent.
     Values(Vec<StoreValue>),
-    /// The keys, in ascending order.
+    /// The keys, in the order of the query.
     Keys(Vec<String>),
-    /// The keys with their values, in ascending order.
+    /// The keys with their values, in the order of the query.
     Entries(Vec<(String, Vec<StoreValue>)>),
     /// A page of the elements of one key.
     Elements(Elements),
-    /// Keys with their versions, in ascending order.
+    /// Keys with their versions, in the order of the query.
     Items(Vec<Item>),
     /// The changes for a subscriber of [`StoreQuery::Changes`].
     Changes(Changes),
     /// The answer to [`StoreQuery::Get`]. `None` if the key has no value.
     Value(Option<StoreValue>),
+    /// The answer to [`StoreQuery::Length`].
+    Length(u64),
+    /// The answer to [`StoreQuery::Parts`].
+    Parts(Parts),
 }
 
 /// A key with its values and its version.

@@ -6,6 +6,7 @@ use chinwag_proto::{
     causal::{ClientId, ReplicaId, Serial},
     storage::{EncodedRows, Rows},
 };
+use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
     collections::BTreeMap,
     ops::Range,
@@ -120,14 +121,17 @@ fn large_deletion_reads_few_rows_and_frees_the_rest_in_steps() {
         (insert, StoreOp::Delete(key())),
     ];
 
-    for (fill, deletion) in cases {
+    for ((fill, deletion), direction) in
+        cases.iter().flat_map(|case| DIRECTIONS.map(|way| (case.clone(), way)))
+    {
         let mut store = filled(10_000, fill);
         let mut expected = Store::default();
         for store in [&mut store, &mut expected] {
             with_update(10_001, 0, &fill(7_000), |update| store.apply(update));
         }
         let (mut store, disk) = on_disk(&store);
-        let list = |store: &Store| store.answer(&StoreQuery::Scan(Page::default()));
+        let list =
+            |store: &Store| store.answer(&PagedQuery::Scan(Page::default()).going(direction));
 
         with_update(10_002, 10_000, &deletion, |update| store.apply(update));
 
@@ -197,6 +201,219 @@ fn reading_the_first_key_skips_removed_rows() {
         assert_eq!(head, StoreAnswer::Keys(vec![name(number + 1)]));
         assert!(disk.reads.load(Relaxed) < 20);
     }
+}
+
+#[test]
+fn reading_the_last_element_skips_removed_rows() {
+    let (mut store, disk) = on_disk(&filled(500, insert));
+    let last = PagedQuery::Elements(ElementPage { key: key(), after: None, limit: Some(1) });
+
+    for number in 1..400 {
+        let removal = StoreOp::Remove { key: key(), element: name(501 - number) };
+        with_update(500 + number, 500, &removal, |update| store.apply(update));
+        disk.reads.store(0, Relaxed);
+
+        assert_eq!(read_in_pages(&store, StoreQuery::Backward(last.clone())), [name(500 - number)]);
+        assert!(disk.reads.load(Relaxed) < 20);
+    }
+}
+
+/// Returns the keys or elements of a query and of the pages that follow it, each as a text.
+fn read_in_pages(store: &Store, query: StoreQuery) -> Vec<String> {
+    let mut texts = Vec::new();
+    let mut next = Some(query);
+    while let Some(query) = next {
+        let answer = store.answer(&query);
+        texts.extend(answer_texts(&answer));
+        next = query.next_page(&answer);
+    }
+    texts
+}
+
+fn answer_texts(answer: &StoreAnswer) -> Vec<String> {
+    match answer {
+        StoreAnswer::Keys(keys) => keys.clone(),
+        StoreAnswer::Entries(all) => all.iter().map(|entry| format!("{entry:?}")).collect(),
+        StoreAnswer::Items(all) => all.iter().map(|item| format!("{item:?}")).collect(),
+        StoreAnswer::Elements(page) => element_texts(&page.values),
+        _ => panic!("{answer:?}"),
+    }
+}
+
+/// Reads pages of this size, each after the cursor of the one before.
+fn read_with_cursors(
+    store: &Store,
+    mut query: PagedQuery,
+    direction: Direction,
+    size: u32,
+) -> Vec<String> {
+    let mut texts = Vec::new();
+    loop {
+        match &mut query {
+            PagedQuery::Keys(page) | PagedQuery::Entries(page) | PagedQuery::Scan(page) => {
+                page.limit = Some(size)
+            }
+            PagedQuery::Elements(page) => page.limit = Some(size),
+        }
+        let asked = query.clone().going(direction);
+        let mut answer = store.answer(&asked.with_lookahead().unwrap_or(asked.clone()));
+        let last_key = asked.end_page(&mut answer);
+        texts.extend(answer_texts(&answer));
+
+        match (&mut query, answer) {
+            (
+                PagedQuery::Elements(page),
+                StoreAnswer::Elements(Elements { next: Some(next), .. }),
+            ) => page.after = Some(next),
+            (PagedQuery::Keys(page) | PagedQuery::Entries(page) | PagedQuery::Scan(page), _)
+                if last_key.is_some() =>
+            {
+                page.after = last_key
+            }
+            _ => return texts,
+        }
+    }
+}
+
+/// The updates have seen random parts of the earlier ones, so kinds stand side by side, and deletions leave
+/// survivors behind their tombstones.
+#[test]
+fn backward_pages_are_the_forward_ones_in_reverse() {
+    for seed in 0..60 {
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut store = Store::with_smallest_steps();
+        for number in 1..=80 {
+            let key = ["a", "a/1", "a/2", "a/3", "a/4", "b", "b/1", "c"][random.random_range(0..8)]
+                .to_owned();
+            let element = name(random.random_range(0..6));
+            let op = match random.random_range(0..14) {
+                0 => StoreOp::DeletePrefix(key),
+                1 => StoreOp::Delete(key),
+                2 => StoreOp::Put { key, value: element },
+                3 => StoreOp::Remove { key, element },
+                4..8 => StoreOp::Insert { key, element, ttl_ms: None },
+                8..11 => {
+                    StoreOp::SetField { key, field: element, value: name(number), ttl_ms: None }
+                }
+                _ => StoreOp::Push { key, value: element, ttl_ms: None },
+            };
+            let seen = if random.random_bool(0.5) { random.random_range(0..number) } else { 0 };
+            with_update(number, seen, &op, |update| store.apply(update));
+
+            match random.random_range(0..20) {
+                0 => _ = store.collect_garbage(),
+                1 if number > 40 && seed % 2 == 0 => store = on_disk(&copy_in_memory(&store)).0,
+                _ => {}
+            }
+            if number % 8 != 0 {
+                continue;
+            }
+
+            for start in ["", "a", "a/", "b"] {
+                let page = Page { prefix: start.into(), ..Page::default() };
+                let elements = PagedQuery::Elements(ElementPage {
+                    key: start.into(),
+                    ..ElementPage::default()
+                });
+                for query in [
+                    PagedQuery::Keys(page.clone()),
+                    PagedQuery::Entries(page.clone()),
+                    PagedQuery::Scan(page),
+                    elements,
+                ] {
+                    let mut expected =
+                        read_in_pages(&store, query.clone().going(Direction::Forward));
+                    expected.reverse();
+                    let size = random.random_range(1..5);
+
+                    let found = read_with_cursors(&store, query.clone(), Direction::Backward, size);
+
+                    assert_eq!(found, expected, "seed {seed}, update {number}, {query:?}");
+                }
+            }
+        }
+    }
+}
+
+fn copy_in_memory(store: &Store) -> Store {
+    let copy = serde_json::from_str(&serde_json::to_string(store).unwrap()).unwrap();
+    Store { limits: store.limits, ..copy }
+}
+
+#[test]
+fn backward_page_stays_within_its_prefix() {
+    let store = filled(3, |number| StoreOp::Put {
+        key: ["a", "b", "c"][number as usize - 1].into(),
+        value: key(),
+    });
+
+    let found = ["a", "b", "b0", "z"].map(|after| {
+        let page = Page { prefix: "b".into(), after: Some(after.into()), limit: None };
+        read_in_pages(&store, StoreQuery::Backward(PagedQuery::Keys(page))).len()
+    });
+
+    assert_eq!(found, [0, 0, 1, 1]);
+}
+
+/// Returns the pages of all parts.
+fn all_parts(store: &Store) -> Vec<Vec<Part>> {
+    let mut pages = Vec::new();
+    let mut next = Some(StoreQuery::Parts(PartPage::default()));
+    while let Some(query) = next {
+        let answer = store.answer(&query);
+        next = query.next_page(&answer);
+        let StoreAnswer::Parts(page) = answer else { panic!("{answer:?}") };
+        pages.push(page.parts);
+    }
+    pages
+}
+
+#[test]
+fn parts_divide_only_a_key_that_fills_a_page() {
+    let store = filled(6_000, |number| {
+        let key = if number <= 3_000 { format!("a{:04}", number / 10) } else { "large".into() };
+        StoreOp::Insert { key, element: name(number), ttl_ms: None }
+    });
+
+    let pages = all_parts(&store);
+
+    let values: Vec<_> = pages.concat().into_iter().map(|part| part.value).collect();
+    assert_eq!(element_texts(&values), (1..=6_000).map(name).collect::<Vec<_>>());
+    assert_eq!(pages.concat().iter().filter(|part| part.key != "large").count(), 301);
+    assert!(
+        pages.iter().all(
+            |page| page.iter().map(|part| part.value.bytes()).sum::<usize>() < PAGE_BYTES + 100
+        )
+    );
+}
+
+#[test]
+fn part_expires_with_its_longest_write_and_a_lock_has_none() {
+    let mut store = Store::default();
+    let expiring =
+        |element: &str, ttl_ms| StoreOp::Insert { key: key(), element: element.into(), ttl_ms };
+    let lock = StoreOp::Lock { key: "lock".into(), holder: "ann".into(), ttl_ms: 9, fence: None };
+    let ops = [
+        expiring("a", Some(500)),
+        expiring("a", Some(5)),
+        expiring("b", None),
+        expiring("b", Some(5)),
+        lock,
+    ];
+    for (number, op) in (1..).zip(&ops) {
+        with_update(number, 0, op, |update| {
+            store.apply(AppliedUpdate { time_ms: 100 * number, ..update })
+        });
+    }
+
+    let parts = all_parts(&store).concat();
+
+    let expiries: Vec<_> = parts
+        .into_iter()
+        .map(|part| (element_texts(&[part.value]).concat(), part.expires_ms))
+        .collect();
+    assert_eq!(expiries, [("a".into(), Some(600)), ("b".into(), None)]);
+    assert_eq!(store.answer(&StoreQuery::Length(key())), StoreAnswer::Length(2));
 }
 
 /// Raises the floor to the first `additions` updates, and reports that as settled. Returns the first fold
@@ -541,6 +758,8 @@ fn store_with_collections_can_be_json() {
 /// Returns the operation with this number, for filling a store.
 type Fill = fn(u64) -> StoreOp;
 
+const DIRECTIONS: [Direction; 2] = [Direction::Forward, Direction::Backward];
+
 const KINDS: [Fill; 4] = [add, insert, set_field, push];
 
 fn key() -> String {
@@ -645,7 +864,8 @@ fn on_disk(store: &Store) -> (Store, Arc<CountingDisk>) {
             );
         },
     });
-    assert_eq!(store, Store::default(), "`tables` names every table");
+    let empty = Store { tombstones: store.tombstones.clone(), ..Store::default() };
+    assert_eq!(store, empty, "`tables` names every table");
 
     let disk = Arc::new(disk);
     let rows: Arc<dyn Rows> = disk.clone();

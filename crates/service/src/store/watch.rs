@@ -5,7 +5,9 @@
 //! A *renewal* rewrites an expiring value with the same content and time to live, as a heartbeat does. The
 //! store remembers recent renewals, so that subscribers need not be notified of them.
 
-use super::{Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreValue, Version, abridged};
+use super::{
+    Direction, Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreValue, Version, abridged,
+};
 use chinwag_proto::{
     causal::RequestId,
     service::{Datum, Keys, Refresh, Service, StaleCopy},
@@ -36,7 +38,10 @@ impl Changes {
     /// Applies the changes to a copy.
     pub fn apply_to(self, copy: &mut BTreeMap<String, Item>) {
         for prefix in self.cleared {
-            copy.extract_if(Page { prefix, ..Page::default() }.keys(), |_, _| true).for_each(drop);
+            copy.extract_if(Page { prefix, ..Page::default() }.keys(Direction::Forward), |_, _| {
+                true
+            })
+            .for_each(drop);
         }
         for key in &self.absent {
             copy.remove(key);
@@ -161,8 +166,9 @@ impl DraftAnswer<'_> {
             self.changes.cleared.push(part.into());
 
             // A deletion leaves the values that its client had not seen.
-            let survivors =
-                self.store.visible_rows(Page { prefix: part.into(), ..Page::default() }.keys());
+            let survivors = self
+                .store
+                .rows_in(&Page { prefix: part.into(), ..Page::default() }, Direction::Forward);
             for (key, _) in survivors.take_while(|(key, _)| is_copied(key)) {
                 self.reserve(key.len())?;
                 keys.insert(key);
@@ -195,7 +201,7 @@ impl DraftAnswer<'_> {
         // these make up at most half of a load.
         let page_bytes = PAGE_BYTES.max(start);
 
-        for (key, key_row) in store.visible_rows(page.keys()) {
+        for (key, key_row) in store.rows_in(&page, Direction::Forward) {
             if self.bytes - start >= page_bytes {
                 return after;
             }

@@ -4,6 +4,7 @@
 //! all writes in it. If a deletion's dependencies cover that timestamp, none of these writes survives the
 //! deletion, so the scan need not read them.
 
+use super::Direction;
 use chinwag_proto::{
     causal::Timestamp,
     service::Datum,
@@ -37,10 +38,11 @@ struct Zone {
     written: Timestamp,
 }
 
-/// The range that a tombstone hides, from the scan's current key up to `end`.
+/// The range that a tombstone hides.
 pub(super) struct DeletedRange<'a, K> {
     /// The dependencies of the deletion.
     pub seen: &'a Timestamp,
+    pub start: K,
     /// The exclusive end of the range, or `None` if it extends to the end of the table.
     pub end: Option<K>,
 }
@@ -87,21 +89,31 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
     pub fn scan<'a, T>(
         &'a self,
         (start, end): (Bound<K>, Bound<K>),
+        direction: Direction,
         deleted: impl Fn(&K) -> Vec<DeletedRange<'a, K>>,
         visible: impl Fn(&K, Cow<'a, V>) -> Option<T>,
     ) -> impl Iterator<Item = (K, T)> {
-        let mut rows = self.rows.range((start, end.clone()));
+        let mut rows = self.rows.range((start.clone(), end.clone()));
         iter::from_fn(move || {
             loop {
-                let (key, row) = rows.next()?;
+                let (key, row) = direction.next(&mut rows)?;
                 if let Some(row) = visible(&key, row) {
                     return Some((key.into_owned(), row));
                 }
 
                 for deletion in deleted(&key) {
-                    let next = self.first_unseen(&key, deletion)?;
-                    if next > *key {
-                        rows = self.rows.range((Bound::Included(next), end.clone()));
+                    let rest = match direction {
+                        Direction::Forward => {
+                            let next = self.first_unseen(&key, deletion)?;
+                            (next > *key).then(|| (Bound::Included(next), end.clone()))
+                        }
+                        Direction::Backward => {
+                            let seen_from = self.start_of_seen(&key, deletion);
+                            seen_from.map(|first| (start.clone(), Bound::Excluded(first)))
+                        }
+                    };
+                    if let Some(rest) = rest {
+                        rows = self.rows.range(rest);
                         break;
                     }
                 }
@@ -125,7 +137,11 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
 
     /// Returns the start of the first zone, from that of `key` on, in which a write may survive the deletion.
     /// If there is no such zone, returns the end of the deleted range.
-    fn first_unseen(&self, key: &K, DeletedRange { seen, end }: DeletedRange<'_, K>) -> Option<K> {
+    fn first_unseen(
+        &self,
+        key: &K,
+        DeletedRange { seen, end, .. }: DeletedRange<'_, K>,
+    ) -> Option<K> {
         let zone_start = self.zones.range(..=key).next_back().map_or(key, |(first, _)| first);
         let is_in_range = |first: &K| end.as_ref().is_none_or(|end| first < end);
         let mut zones = self.zones.range(zone_start..).take_while(|(first, _)| is_in_range(first));
@@ -134,6 +150,26 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
             Some((first, _)) => Some(first.clone()),
             None => end,
         }
+    }
+
+    /// Returns the least key from which no write up to `key` survives the deletion. Returns `None` if one may
+    /// survive in the zone of `key`.
+    fn start_of_seen(
+        &self,
+        key: &K,
+        DeletedRange { seen, start, .. }: DeletedRange<'_, K>,
+    ) -> Option<K> {
+        let mut least = None;
+        for (first, zone) in self.zones.range(..=key).rev() {
+            if !seen.covers(&zone.written) {
+                break;
+            }
+            if *first <= start {
+                return Some(start);
+            }
+            least = Some(first);
+        }
+        least.cloned()
     }
 }
 

@@ -3,16 +3,17 @@
 //! A *change* is one write to one key, and a *batch* is an update with several changes. `line.rs` defines the
 //! format of the input.
 
-use super::line::{Line, Number, Value};
+use super::line::{Expiry, Line, Number, Value};
 use chinwag_node::{client::ClientError, wire::Codec};
 use chinwag_proto::{service::validate, storage::encoding};
 use chinwag_service::store::{
-    BATCH_LEN_MAX, Blob, PAGE_BYTES, ReadContext, Store, StoreOp, checked_ttl_ms,
+    BATCH_LEN_MAX, Blob, PAGE_BYTES, ReadContext, Store, StoreOp, TTL_MS_MAX, checked_ttl_ms,
 };
 use chinwag_service::text;
 use std::{
     io::{BufRead, Read},
-    iter, mem,
+    iter,
+    mem::{self, Discriminant},
 };
 
 const EXAMPLE: &str = r#"{"key":"door","values":[{"text":"open"}]}"#;
@@ -36,27 +37,35 @@ pub enum ImportError {
 
 /// Replaces the values of each key in `input` by those of its lines, and returns the number of keys.
 ///
-/// `send` sends one update to the cluster, and `codec` gives that cluster's size limits. Values that were
-/// concurrent in the export remain concurrent.
+/// `send` sends one update to the cluster, and `codec` gives that cluster's size limits. `freeze_time`
+/// returns the time that the next updates carry. Values that were concurrent in the export remain concurrent.
 pub fn import(
     mut input: impl BufRead,
     codec: Codec,
+    freeze_time: &dyn Fn() -> u64,
     send: &mut dyn FnMut(StoreOp) -> Result<(), ClientError>,
 ) -> Result<u64, ImportError> {
     let bytes_max = PAGE_BYTES.min(codec.request_bytes_max() / 2);
-    let mut batch = Batch { changes: Vec::new(), bytes: 0, bytes_max, replaces: true, send };
+    let mut batch = Batch {
+        changes: Vec::new(),
+        bytes: 0,
+        bytes_max,
+        replaces: true,
+        last: None,
+        is_key_begun: false,
+        keys: 0,
+        now_ms: freeze_time(),
+        freeze_time,
+        send,
+    };
 
-    let mut keys = 0;
     let mut number = 0;
     loop {
         match read_line(&mut input, &mut number, codec) {
-            Ok(Some(line)) => {
-                batch.add_line(&line)?;
-                keys += u64::from(!line.continued);
-            }
+            Ok(Some(line)) => batch.add_line(&line)?,
             Ok(None) => {
                 batch.flush()?;
-                return Ok(keys);
+                return Ok(batch.keys);
             }
             Err(reason) => {
                 batch.flush()?;
@@ -108,6 +117,10 @@ fn check(line: &Line, codec: Codec) -> Result<(), String> {
         checked_ttl_ms(ttl_ms)?;
     }
 
+    if line.expires_ms.as_ref().is_some_and(|Number(ms)| u64::try_from(*ms).is_err()) {
+        return Err("`expires_ms` is not a time in milliseconds since 1970".into());
+    }
+
     // Validate the key with a dummy change, because an empty collection produces no change of its own.
     validate::<Store>(&StoreOp::Add { key: line.key.clone(), amount: 0, ttl_ms: None })?;
 
@@ -119,7 +132,7 @@ fn check(line: &Line, codec: Codec) -> Result<(), String> {
             return Err(format!("the counter {sum} is too large: divide it among continued lines"));
         }
 
-        for change in changes(line, index) {
+        for change in changes(line, index, line.expiry_of(index).map(|_| TTL_MS_MAX)) {
             validate::<Store>(&change)?;
             let bytes = size(&change);
             if bytes > bytes_max {
@@ -134,12 +147,12 @@ fn check(line: &Line, codec: Codec) -> Result<(), String> {
 }
 
 /// Returns the changes that write one value of a line. They are produced lazily, because each copies the key.
-fn changes(line: &Line, index: usize) -> Box<dyn Iterator<Item = StoreOp> + '_> {
+fn changes(
+    line: &Line,
+    index: usize,
+    ttl_ms: Option<u64>,
+) -> Box<dyn Iterator<Item = StoreOp> + '_> {
     let key = || line.key.clone();
-    let ttl_ms = match line.ttl_ms {
-        Some(Number(ms)) if index + 1 == line.values.len() => u64::try_from(ms).ok(),
-        _ => None,
-    };
     let write = |value| Box::new(iter::once(StoreOp::Write { key: key(), value, ttl_ms }));
 
     match &line.values[index] {
@@ -180,56 +193,98 @@ fn amounts(sum: i128) -> impl Iterator<Item = i64> {
     iter::repeat_n(step, steps).chain([rest])
 }
 
+/// Gives a change the time that it has left. Returns `None` if it has expired.
+fn with_expiry(mut change: StoreOp, expiry: Option<Expiry>, now_ms: u64) -> Option<StoreOp> {
+    if let Some(ttl_ms) = change.ttl_ms_mut() {
+        *ttl_ms = match expiry {
+            Some(Expiry::At(ms)) if ms <= now_ms => return None,
+            Some(Expiry::At(ms)) => Some((ms - now_ms).min(TTL_MS_MAX)),
+            Some(Expiry::After(ms)) => Some(ms),
+            None => None,
+        };
+    }
+    Some(change)
+}
+
 fn size(change: &StoreOp) -> usize {
     encoding::size::<Store, _>(change).unwrap_or(PAGE_BYTES)
 }
 
 /// The changes for the next update.
 struct Batch<'a> {
-    changes: Vec<StoreOp>,
+    /// The changes, whose times to live are set when they are sent.
+    changes: Vec<(StoreOp, Option<Expiry>)>,
     bytes: usize,
     bytes_max: usize,
     /// Whether the changes replace the present values of their keys, or are added beside them.
     replaces: bool,
+    /// The key and the kind of the last value.
+    last: Option<(String, Discriminant<Value>)>,
+    /// Whether a value of the present key has been written. Until then, all have expired.
+    is_key_begun: bool,
+    /// The number of keys so far.
+    keys: u64,
+    /// The time of the last update, in milliseconds since 1970.
+    now_ms: u64,
+    freeze_time: &'a dyn Fn() -> u64,
     send: &'a mut dyn FnMut(StoreOp) -> Result<(), ClientError>,
 }
 
 impl Batch<'_> {
     fn add_line(&mut self, line: &Line) -> Result<(), ClientError> {
+        // An import can also begin in the middle of a key.
+        let is_same_key = self.last.as_ref().is_some_and(|(key, _)| *key == line.key);
+        self.is_key_begun = line.continued && (self.is_key_begun || !is_same_key);
+
         for (index, value) in line.values.iter().enumerate() {
-            // Each further value of a key needs its own updates, because the changes of one update replace
-            // each other.
-            let is_first = !line.continued && index == 0;
-            if !is_first || !self.replaces {
-                self.flush()?;
+            let expiry = line.expiry_of(index);
+            let kind = (line.key.clone(), mem::discriminant(value));
+            if matches!(expiry, Some(Expiry::At(ms)) if ms <= self.now_ms) {
+                self.last = Some(kind).filter(|_| !self.is_key_begun).or(self.last.take());
+                continue;
             }
-            self.replaces = is_first;
+
+            // The changes of one update replace each other, unless they add to the same collection.
+            let is_first = !mem::replace(&mut self.is_key_begun, true);
+            let adds_to_last = !is_first && !value.is_whole() && self.last.as_ref() == Some(&kind);
+            self.last = Some(kind);
+            if !adds_to_last {
+                if !is_first || !self.replaces {
+                    self.flush()?;
+                }
+                self.replaces = is_first;
+            }
+            self.keys += u64::from(is_first);
 
             // A counter or a collection would otherwise keep its present content.
             if is_first && !value.is_whole() {
-                self.add(StoreOp::Delete(line.key.clone()))?;
+                self.add(StoreOp::Delete(line.key.clone()), None)?;
             }
-            for change in changes(line, index) {
-                self.add(change)?;
+            for change in changes(line, index, expiry.map(|_| TTL_MS_MAX)) {
+                self.add(change, expiry)?;
             }
         }
         Ok(())
     }
 
-    fn add(&mut self, change: StoreOp) -> Result<(), ClientError> {
+    fn add(&mut self, change: StoreOp, expiry: Option<Expiry>) -> Result<(), ClientError> {
         let bytes = size(&change);
         if self.changes.len() == BATCH_LEN_MAX || self.bytes + bytes > self.bytes_max {
             self.flush()?;
         }
 
-        self.changes.push(change);
+        self.changes.push((change, expiry));
         self.bytes += bytes;
         Ok(())
     }
 
     fn flush(&mut self) -> Result<(), ClientError> {
         self.bytes = 0;
-        let mut changes = mem::take(&mut self.changes);
+        self.now_ms = (self.freeze_time)();
+        let changes = self.changes.drain(..);
+        let mut changes: Vec<_> = changes
+            .filter_map(|(change, expiry)| with_expiry(change, expiry, self.now_ms))
+            .collect();
 
         let op = match changes.len() {
             0 => return Ok(()),

@@ -13,9 +13,30 @@ pub struct Line {
     /// The time to live of the last value in the line, in milliseconds.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<Number>,
+    /// The time at which that value expires, in milliseconds since 1970. It takes precedence over `ttl_ms`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub expires_ms: Option<Number>,
     /// Whether the line adds to the earlier lines of its key.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub continued: bool,
+}
+
+/// When a value expires.
+#[derive(Clone, Copy)]
+pub enum Expiry {
+    /// At this time, in milliseconds since 1970.
+    At(u64),
+    /// This many milliseconds after its import.
+    After(u64),
+}
+
+impl Line {
+    /// Returns when the value with this index expires. The line must have been checked.
+    pub fn expiry_of(&self, index: usize) -> Option<Expiry> {
+        let ms = |number: &Option<Number>| u64::try_from(number.as_ref()?.0).ok();
+        let expiry = ms(&self.expires_ms).map(Expiry::At).or(ms(&self.ttl_ms).map(Expiry::After));
+        expiry.filter(|_| index + 1 == self.values.len())
+    }
 }
 
 /// A [`StoreValue`] without the positions of list elements, because an import assigns new ones.
@@ -38,24 +59,6 @@ impl Value {
     /// Returns whether one write replaces the value as a whole.
     pub fn is_whole(&self) -> bool {
         matches!(self, Self::Text(_) | Self::Bytes(_))
-    }
-
-    /// Removes the first elements of a collection, and returns them. Any other value has one element.
-    pub fn take_first(&mut self, count: usize) -> Self {
-        match self {
-            Self::Set(set) => Self::Set(set.drain(..count).collect()),
-            Self::Map(map) => Self::Map((0..count).filter_map(|_| map.pop_first()).collect()),
-            Self::List(list) => Self::List(list.drain(..count).collect()),
-            Self::Text(_) | Self::Bytes(_) | Self::Counter(_) => self.clone(),
-        }
-    }
-
-    pub fn element_count(&self) -> usize {
-        match self {
-            Self::Set(elements) | Self::List(elements) => elements.len(),
-            Self::Map(fields) => fields.len(),
-            Self::Text(_) | Self::Bytes(_) | Self::Counter(_) => 1,
-        }
     }
 
     /// Converts a stored value. Returns `None` for the placeholder of a value that was too large to send.

@@ -63,7 +63,7 @@ pub fn export(args: &ExportArgs) -> Result<(), CliError> {
     let bar = Bar::new();
     bar.begin_without_total("exporting");
     let output = BufWriter::new(bar.counting_writes(output::stdout()));
-    let result = export::export(&args.prefix, |query| client.query(query), output);
+    let result = export::export(&args.prefix, |page| client.parts(page), output);
     bar.clear();
 
     match result {
@@ -88,8 +88,8 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     client.catch_up().map_err(|error| to_cli_error(&error))?;
     let codec = config.codec(ServiceVTable::for_store());
     let mut has_written = false;
-    let result =
-        import::import(input, codec, &mut |op| client.update(op).map(|_| has_written = true));
+    let mut send = |op| client.update(op).map(|_| has_written = true);
+    let result = import::import(input, codec, &|| client.connection().freeze_time(), &mut send);
     bar.clear();
 
     let keys = result.map_err(|error| {

@@ -4,11 +4,15 @@
 use super::{Syntax, parse_json, usage};
 use chinwag_node::wire::MESSAGE_BYTES_MAX;
 use chinwag_service::store::{
-    Blob, Changes, Condition, ElementPage, Item, Page, Store, StoreAnswer, StoreOp, StoreQuery,
-    StoreValue, Version,
+    Blob, Changes, Condition, Direction, ElementPage, Item, Page, PagedQuery, Part, PartPage,
+    Store, StoreAnswer, StoreOp, StoreQuery, StoreValue, Version,
 };
 use clap::Args;
-use std::{fs::File, io::Read, time::Duration};
+use std::{
+    fs::File,
+    io::Read,
+    time::{Duration, UNIX_EPOCH},
+};
 
 impl Syntax for Store {
     const USAGE: &str = "\
@@ -21,12 +25,13 @@ update insert KEY ELEMENT | remove KEY ELEMENT    sets
 update set KEY FIELD TEXT | unset KEY FIELD       maps
 update push KEY TEXT | pull KEY PLACE             lists
 update batch UPDATE [and UPDATE]...               atomically: all or nothing
-query get KEY | element KEY NAME
+query get KEY | element KEY NAME | length KEY
 query lookup KEY                                  all concurrent values
 query read KEY...                                 with versions
 query changes [PREFIX]                            for `watch`: all keys, then the changed ones
-query elements KEY                                --after CURSOR, --limit NUMBER
-query keys [PREFIX] | entries [PREFIX]            --after KEY, --limit NUMBER
+query elements KEY                                --after CURSOR, --limit NUMBER, --backward
+query keys|entries|scan [PREFIX]                  --after KEY, --limit NUMBER, --backward
+query parts [PREFIX]                              with the times at which they expire
 update JSON | query JSON";
 
     fn parse_update(words: &[&str]) -> Result<StoreOp, String> {
@@ -82,6 +87,11 @@ update JSON | query JSON";
                 StoreQuery::check_keys(&keys).map(|()| StoreQuery::Read(keys))
             }
             ["changes"] | ["changes", _] => Ok(StoreQuery::Changes(prefix())),
+            ["length", key] => Ok(StoreQuery::Length(key.to_string())),
+            ["scan"] | ["scan", _] => Ok(StoreQuery::Scan(page())),
+            ["parts"] | ["parts", _] => {
+                Ok(StoreQuery::Parts(PartPage { prefix: prefix(), after: None }))
+            }
             ["element", key, name] => {
                 Ok(StoreQuery::Element { key: key.to_string(), name: name.to_string() })
             }
@@ -110,6 +120,8 @@ update JSON | query JSON";
             }
             StoreAnswer::Elements(page) => page.values.iter().flat_map(lines).collect(),
             StoreAnswer::Keys(keys) => keys.clone(),
+            StoreAnswer::Length(length) => vec![length.to_string()],
+            StoreAnswer::Parts(page) => page.parts.iter().map(part_line).collect(),
             StoreAnswer::Entries(entries) => {
                 entries.iter().map(|(key, values)| format!("{key}: {}", one_line(values))).collect()
             }
@@ -131,6 +143,8 @@ update JSON | query JSON";
             StoreAnswer::Values(values) => values.is_empty(),
             StoreAnswer::Elements(page) => page.total == 0,
             StoreAnswer::Keys(keys) => keys.is_empty(),
+            StoreAnswer::Length(_) => false,
+            StoreAnswer::Parts(page) => page.parts.is_empty(),
             StoreAnswer::Entries(entries) => entries.is_empty(),
             StoreAnswer::Items(items) => items.is_empty(),
             StoreAnswer::Changes(changes) => *changes == Changes::default(),
@@ -151,6 +165,9 @@ pub struct PageOptions {
     /// Query at most this number of keys or elements.
     #[arg(long, value_name = "NUMBER")]
     limit: Option<u32>,
+    /// Query the keys or elements in descending order, from the end.
+    #[arg(long)]
+    backward: bool,
 }
 
 impl PageOptions {
@@ -160,37 +177,40 @@ impl PageOptions {
             ("--prefix", self.prefix.is_some()),
             ("--after", self.after.is_some()),
             ("--limit", self.limit.is_some()),
+            ("--backward", self.backward),
         ];
         all.into_iter().find(|(_, is_given)| *is_given).map(|(name, _)| name)
     }
 }
 
 /// Narrows a query to a page. Fails if the query would ignore an option.
-pub fn with_page(mut query: StoreQuery, options: &PageOptions) -> Result<StoreQuery, String> {
-    let PageOptions { prefix, after, limit } = options;
-    match (&mut query, prefix) {
-        (StoreQuery::Keys(page) | StoreQuery::Entries(page), _)
+pub fn with_page(query: StoreQuery, options: &PageOptions) -> Result<StoreQuery, String> {
+    let PageOptions { prefix, after, limit, backward } = options;
+    if let StoreQuery::Changes(own) = &query {
+        let has_only_prefix = own.is_empty() && after.is_none() && limit.is_none() && !backward;
+        let prefix = prefix.clone().filter(|_| has_only_prefix);
+        return prefix.map(StoreQuery::Changes).ok_or_else(usage::<Store>);
+    }
+
+    let (mut query, direction) = query.to_paged().ok_or_else(usage::<Store>)?;
+    match &mut query {
+        PagedQuery::Keys(page) | PagedQuery::Entries(page) | PagedQuery::Scan(page)
             if prefix.is_none() || page.prefix.is_empty() =>
         {
             page.prefix += prefix.as_deref().unwrap_or_default();
             page.after = after.clone().or(page.after.take());
             page.limit = limit.or(page.limit);
         }
-        (StoreQuery::Elements(page), None) => {
+        PagedQuery::Elements(page) if prefix.is_none() => {
             if let Some(text) = after {
                 page.after =
                     Some(text.parse().map_err(|error| format!("--after {text:?}: {error}"))?);
             }
             page.limit = limit.or(page.limit);
         }
-        (StoreQuery::Changes(own), Some(prefix))
-            if own.is_empty() && after.is_none() && limit.is_none() =>
-        {
-            own.clone_from(prefix);
-        }
         _ => return Err(usage::<Store>()),
     }
-    Ok(query)
+    Ok(query.going(if *backward { Direction::Backward } else { direction }))
 }
 
 /// Sets the time to live of all values that an operation writes. The error is a message for the user.
@@ -208,16 +228,13 @@ pub fn with_ttl(op: &StoreOp, ttl: Duration) -> Result<StoreOp, String> {
                     ttl_ms: ms,
                 };
             }
-            StoreOp::Write { ttl_ms, .. }
-            | StoreOp::Add { ttl_ms, .. }
-            | StoreOp::Insert { ttl_ms, .. }
-            | StoreOp::SetField { ttl_ms, .. }
-            | StoreOp::Push { ttl_ms, .. }
-            | StoreOp::PushBetween { ttl_ms, .. } => *ttl_ms = ms,
             StoreOp::WithContext { .. } | StoreOp::Lock { .. } => {
                 return Err("--ttl: give this update `ttl_ms` in its JSON".into());
             }
-            _ => continue,
+            other => match other.ttl_ms_mut() {
+                Some(ttl_ms) => *ttl_ms = ms,
+                None => continue,
+            },
         }
         writes += 1;
     }
@@ -284,6 +301,13 @@ fn item_line(Item { key, version, values, ttl_ms, .. }: &Item) -> String {
     let ttl =
         ttl_ms.map(|ms| format!(", ttl {}", humantime::format_duration(Duration::from_millis(ms))));
     format!("{key}: {}  (version {version}{})", one_line(values), ttl.unwrap_or_default())
+}
+
+fn part_line(Part { key, value, expires_ms, .. }: &Part) -> String {
+    let time = |ms| humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(ms));
+    // Only a wrong clock gives a time after the year 9999, which has no such form.
+    let expiry = expires_ms.map(|ms| format!("  (until {})", time(ms.min(253_402_300_799_999))));
+    format!("{key}: {}{}", lines(value).join(", "), expiry.unwrap_or_default())
 }
 
 fn lines(value: &StoreValue) -> Vec<String> {

@@ -64,7 +64,8 @@ struct Scan {
     keys: Range<Vec<u8>>,
     /// The forward iterator, which stops at the next known empty range, and the key at which to resume.
     front: Option<(Items, Vec<u8>)>,
-    back: Option<Items>,
+    /// The backward iterator, and the end of the keys that are left after it.
+    back: Option<(Items, Vec<u8>)>,
 }
 
 impl View {
@@ -191,6 +192,20 @@ impl View {
         let part = keys.start.clone()..end;
         (if part.is_empty() { Box::new(std::iter::empty()) } else { (self.range)(part) }, next)
     }
+
+    /// Returns the items after the last known empty range, and the end of the keys before that range.
+    fn last_part(&self, keys: &Range<Vec<u8>>) -> (Items, Vec<u8>) {
+        let jump =
+            self.empty_ranges.last_in((Bound::Included(&keys.start), Bound::Excluded(&keys.end)));
+        let (next, start) = match jump {
+            Some(Jump { from: Bound::Included(last), to }) => ([last, vec![0]].concat(), to),
+            Some(Jump { from: Bound::Excluded(end), to }) => (end, to),
+            _ => (keys.start.clone(), keys.start.clone()),
+        };
+
+        let part = start..keys.end.clone();
+        (if part.is_empty() { Box::new(std::iter::empty()) } else { (self.range)(part) }, next)
+    }
 }
 
 /// The location of a row in a blob file, as the library encodes it.
@@ -268,18 +283,31 @@ impl DoubleEndedIterator for Scan {
     fn next_back(&mut self) -> Option<InternalValue> {
         let Self { view, keys, front, back } = self;
         *front = None;
-        if keys.start >= keys.end {
-            return None;
-        }
+        while keys.start < keys.end {
+            let began = Instant::now();
+            let (item, items, next) =
+                view.read(view.files_overlapping(&keys.start, &keys.end).rev(), || {
+                    let (mut items, next) = back.take().unwrap_or_else(|| view.last_part(keys));
+                    Ok((items.rfind(is_row).transpose()?, items, next))
+                });
 
-        let item = view.read(view.files_overlapping(&keys.start, &keys.end).rev(), || {
-            let mut items = back.take().unwrap_or_else(|| (view.range)(keys.clone()));
-            let item = items.rfind(is_row).transpose()?;
-            *back = Some(items);
-            Ok(item)
-        })?;
-        item.key.user_key[..].clone_into(&mut keys.end);
-        Some(item)
+            let has_reached_empty_range = item.is_none() && next != keys.start;
+            if has_reached_empty_range || began.elapsed() > SLOW_SEARCH {
+                let start = item
+                    .as_ref()
+                    .map_or(next.clone(), |item| [&item.key.user_key[..], &[0]].concat());
+                view.empty_ranges.add(start, keys.end.clone());
+            }
+
+            let Some(item) = item else {
+                keys.end = next;
+                continue;
+            };
+            item.key.user_key[..].clone_into(&mut keys.end);
+            *back = Some((items, next));
+            return Some(item);
+        }
+        None
     }
 }
 
