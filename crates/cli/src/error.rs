@@ -8,14 +8,14 @@ pub const EXIT_CODES: &str = "Exit codes:
   1  failed, without effect. A replica can succeed at the next start
   2  error in the command line, the config file or the data directory
   3  the command may still take effect, or has had only a part of its effect
-  4  error of the disk or the system, or a bug. If only the output was lost, the command had its effect
+  4  error of the disk or the system, or a bug. If only output was lost, the command has run
   5  the replica stopped: it has lost data, or was removed as lost
   6  no effect: some updates that the session has seen are not available";
 
 /// The further exit codes of a program with the store.
 pub const LOCK_EXIT_CODES: &str = "
   7  `lock` has lost its lease
-  75 `lock` did not acquire the lock in time. Once it has run its command, it passes on the code of that";
+  75 `lock` did not acquire the lock in time. Otherwise it passes on the code of its command";
 
 /// Names for the codes that [`EXIT_CODES`] and [`LOCK_EXIT_CODES`] explain.
 pub mod exit {

@@ -225,7 +225,7 @@ fn backup_during_a_partition_reports_what_it_lacks() {
     assert_eq!(chosen["backup"]["holds"], json!([1, 0, 0]));
     assert!(chosen["warnings"].to_string().contains("rm2 at"), "{chosen}");
     let said = String::from_utf8_lossy(&isolated.stderr);
-    assert!(isolated.status.code() == Some(1) && said.contains("incomplete"), "{said}");
+    assert!(isolated.status.code() == Some(3) && said.contains("incomplete"), "{said}");
     text(&run("verify isolated"));
 }
 

@@ -1,6 +1,6 @@
 //! Tests what scripts rely on: exit codes, pipes, literal words, and files as people save them.
 
-use crate::common::processes::{Cluster, Process, chinwag, text};
+use crate::common::processes::{Cluster, Process, chinwag};
 use chinwag_service::store::Store;
 use std::{
     fs::{self, File},
@@ -14,6 +14,10 @@ fn with_input(cluster: &Cluster, words: &[&str], input: &[u8]) -> Output {
     let path = cluster.file("input");
     fs::write(&path, input).unwrap();
     cluster.command(words).stdin(File::open(path).unwrap()).output().unwrap()
+}
+
+fn errors(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 fn printed(cluster: &Cluster, words: &[&str]) -> String {
@@ -63,7 +67,7 @@ fn words_after_two_dashes_are_literal() {
         assert_eq!(printed(&cluster, &["query", "keys", "--", prefix]), "--limit\n");
     }
     assert!(printed(&cluster, &["query", "read", "--", "--limit"]).starts_with("--limit: -"));
-    assert!(text(&cluster.call(&["import", "--", "-"])).contains("-: No such file"));
+    assert!(errors(&cluster.call(&["import", "--", "-"])).contains("-: No such file"));
 }
 
 #[test]
@@ -97,7 +101,7 @@ fn unreadable_import_gets_a_remedy() {
 
     for (input, remedy) in [(&b"sku;name\n"[..], r#"such as {"key""#), (b"\xff\xfe{\0", "as UTF-8")]
     {
-        let said = text(&with_input(&cluster, &["import", "-"], input));
+        let said = errors(&with_input(&cluster, &["import", "-"], input));
 
         assert!(said.contains("line 1: ") && said.contains(remedy), "{said}");
     }
@@ -111,7 +115,7 @@ fn empty_session_file_is_a_new_session() {
 
     let update = cluster.call(&["update", "--session", path.to_str().unwrap(), "put", "a", "1"]);
 
-    assert!(update.status.success(), "{}", text(&update));
+    assert!(update.status.success(), "{}", errors(&update));
 }
 
 #[test]
@@ -127,7 +131,7 @@ fn each_wrong_setting_gets_a_reason() {
         let head = "cluster = 'a'\nservice = 'kv'\nreplicas = ['127.0.0.1:1']\n[replica]";
         fs::write(&path, format!("{head}\n{setting}")).unwrap();
 
-        let said = text(&chinwag().args(["status", "--config"]).arg(&path).output().unwrap());
+        let said = errors(&chinwag().args(["status", "--config"]).arg(&path).output().unwrap());
 
         assert!(said.contains("line 5: ") && said.contains(reason), "{said}");
     }

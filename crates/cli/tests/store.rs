@@ -417,10 +417,14 @@ fn concurrent_values_beyond_one_answer_stay_readable() {
 
     let [lookup, export] = ["query lookup b", "export"].map(|words| text(&run(&cluster, words)));
 
-    let value_of =
-        |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["values"][0].take();
+    let values_of = |line| {
+        serde_json::from_str::<serde_json::Value>(line).unwrap()["values"]
+            .as_array()
+            .unwrap()
+            .clone()
+    };
     assert!(lookup.starts_with("(too large") && lookup.ends_with("888"));
-    assert!(export.lines().map(value_of).eq(values));
+    assert!(export.lines().flat_map(values_of).eq(values));
 }
 
 /// Each line fills an update. The second one is sent when the input ends, but no second replica confirms it.

@@ -16,10 +16,11 @@ use axum::{
         header::{COOKIE, SET_COOKIE, USER_AGENT},
     },
 };
+use chinwag_proto::causal::ReplicaId;
 use std::{
     collections::BTreeMap,
     hash::{BuildHasher, RandomState},
-    net::SocketAddr,
+    net::{IpAddr, SocketAddr},
     sync::Mutex,
     time::{Duration, Instant},
 };
@@ -31,10 +32,15 @@ const UNIQUE_MAX: usize = 2;
 /// After this time, a unique cookie no longer counts. Another server may have deleted it.
 const UNIQUE_COUNTS_FOR: Duration = Duration::from_secs(60);
 
-/// The number of shared names. A browser has six connections for HTTP/1.1.
-const SHARED_NAMES: usize = 6;
+/// The number of shared names in a group. With the unique ones, each of a browser's six connections for
+/// HTTP/1.1 has a name.
+const SHARED_NAMES: usize = 4;
 
-/// The mark of a burst, after the prefix. The shared names add a number to it.
+/// The number of groups of shared names. Members use different groups as far as possible, because in a
+/// partition, the token of one does not cover the updates of another.
+const GROUPS: u64 = 6;
+
+/// The mark of a burst, after the prefix. The shared names add their group and a number to it.
 const BURST: &str = "burst";
 
 /// How long the mark lasts, in seconds. By then, gossip has spread the burst's updates within the site.
@@ -50,9 +56,9 @@ const BROWSERS: u64 = 1 << 14;
 const RULES: &str = "Path=/; HttpOnly; SameSite=Strict";
 
 /// The cookies that a server has left with browsers.
-#[derive(Default)]
 pub struct IssuedCookies {
     hasher: RandomState,
+    group: u64,
     browsers: Mutex<BTreeMap<u64, Browser>>,
 }
 
@@ -75,11 +81,17 @@ pub struct Cookies<'a> {
 }
 
 impl IssuedCookies {
+    /// Creates the state of a server that runs this member, if any.
+    pub fn new(member: Option<ReplicaId>) -> Self {
+        let hasher = RandomState::new();
+        let group = member.map_or_else(|| hasher.hash_one(()), |id| id.0.into()) % GROUPS;
+        Self { hasher, group, browsers: Mutex::default() }
+    }
+
     /// Finds the cookies of a request. `has_tls` says whether this server has decrypted it.
     pub fn of_request(&self, request: &Request, cluster: &str, has_tls: bool) -> Cookies<'_> {
         let headers = request.headers();
-        let from = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
-        let traits = (from, headers.get("x-forwarded-for"), headers.get(USER_AGENT));
+        let traits = (client_address(request), headers.get(USER_AGENT));
 
         let prefix = prefix(cluster);
         Cookies {
@@ -120,7 +132,10 @@ impl Cookies<'_> {
             browser.unique.push((name, now));
         } else {
             browser.shared = (browser.shared + 1) % SHARED_NAMES;
-            self.append(response, &format!("{BURST}{}={token}", browser.shared));
+            self.append(
+                response,
+                &format!("{BURST}{}{}={token}", self.issued.group, browser.shared),
+            );
             self.append(response, &format!("{BURST}={token}; Max-Age={BURST_MARKED_FOR_S}"));
         }
     }
@@ -151,6 +166,16 @@ fn find<'a>(headers: &'a HeaderMap, prefix: &str) -> impl Iterator<Item = (&'a s
     let own = pairs.filter_map(move |(name, token)| Some((name.strip_prefix(prefix)?, token)));
     // The name of another cluster can begin with the name of this one.
     own.filter(|(name, _)| !name.contains('-'))
+}
+
+/// Returns the address of the browser, as far as the first proxy tells. Some proxies add its port, which
+/// varies.
+fn client_address(request: &Request) -> Option<IpAddr> {
+    let Some(forwarded) = request.headers().get("x-forwarded-for") else {
+        return request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
+    };
+    let first = forwarded.to_str().ok()?.split(',').next()?.trim();
+    first.parse().ok().or_else(|| first.parse().ok().as_ref().map(SocketAddr::ip))
 }
 
 /// Returns whether a proxy or an outer server reports that the client has used TLS. The report is not

@@ -177,7 +177,7 @@ impl Sessions {
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
             knowledge: Mutex::default(),
-            issued_cookies: IssuedCookies::default(),
+            issued_cookies: IssuedCookies::new(member),
             member,
             is_closed: AtomicBool::new(false),
             stranded: Mutex::default(),

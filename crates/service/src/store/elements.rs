@@ -141,9 +141,10 @@ impl Store {
 
         let set = sets.rows_after(key, &stats.set, in_set, direction, hidden(ValueKind::Set));
         let set = set.filter_map(|(element, row)| {
-            Element::from_row(ElementCursor::Set(element.clone()), &row, |()| {
-                StoreValue::Set(vec![element])
-            })
+            let cursor = ElementCursor::Set(element.clone());
+            let latest = Element::from_row(cursor, &row, |()| StoreValue::Set(vec![element]))?;
+            // An element of a set lasts as long as any of its concurrent insertions.
+            Some(Element { deadline_ms: row.last_deadline_ms(), ..latest })
         });
         let map = maps.rows_after(key, &stats.map, in_map, direction, hidden(ValueKind::Map));
         let map = map.filter_map(|(field, row)| {
@@ -234,14 +235,19 @@ impl KeyRow {
 }
 
 impl Element {
-    /// Returns the latest value of a row. It lasts as long as any of the row's concurrent writes.
+    /// Returns the latest value of a row.
     fn from_row<T: Datum>(
         cursor: ElementCursor,
         row: &Register<Timed<T>>,
         convert: impl FnOnce(T) -> StoreValue,
     ) -> Option<Self> {
         let Timed { value, ttl_ms } = row.latest()?.clone();
-        Some(Self { cursor, value: convert(value), ttl_ms, deadline_ms: row.last_deadline_ms() })
+        Some(Self {
+            cursor,
+            value: convert(value),
+            ttl_ms,
+            deadline_ms: row.value_deadlines().last().flatten(),
+        })
     }
 
     /// Returns the bytes that it takes in a page.

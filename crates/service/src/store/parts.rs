@@ -14,6 +14,9 @@ use std::ops::Bound;
 /// The bytes that a [`Part`] takes in an answer beside its key and its value, at most.
 const PART_BYTES: usize = 32;
 
+/// The bytes that the lengths of a short field and its text take in an answer.
+const LENGTHS_BYTES: usize = 2;
+
 /// Selects a page of the data under a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(default)]
@@ -43,8 +46,8 @@ pub struct Part {
     pub value: StoreValue,
     /// The time to live with which it was written, in milliseconds.
     pub ttl_ms: Option<u64>,
-    /// The time at which it expires, in milliseconds since 1970. For an element with concurrent writes, it is
-    /// that of the write which lasts longest.
+    /// The time at which it expires, in milliseconds since 1970. For an element of a set, it is that of
+    /// the insertion which lasts longest.
     pub expires_ms: Option<u64>,
 }
 
@@ -177,7 +180,7 @@ impl<'a> KeyParts<'a> {
             }
 
             self.values_left -= u64::from(is_value);
-            self.bytes += element.bytes();
+            self.bytes += element.bytes() + LENGTHS_BYTES;
             let Element { cursor, value, ttl_ms, deadline_ms: expires_ms } = element;
             last = Some(Cursor(cursor));
             self.push(value, expires_ms.and(ttl_ms), expires_ms);

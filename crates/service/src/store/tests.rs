@@ -388,6 +388,24 @@ fn parts_divide_only_a_key_that_fills_a_page() {
 }
 
 #[test]
+fn field_expires_with_the_write_that_it_shows() {
+    let mut store = Store::default();
+    for (number, ttl_ms) in [(1, None), (2, Some(5))] {
+        let op = StoreOp::SetField { key: key(), field: key(), value: name(number), ttl_ms };
+        with_update(number, 0, &op, |update| {
+            store.apply(AppliedUpdate { time_ms: 100 * number, ..update })
+        });
+    }
+
+    let [part] = &all_parts(&store).concat()[..] else { panic!() };
+
+    assert_eq!(
+        (&part.value, part.expires_ms),
+        (&StoreValue::Map([(key(), name(2))].into()), Some(205))
+    );
+}
+
+#[test]
 fn part_expires_with_its_longest_write_and_a_lock_has_none() {
     let mut store = Store::default();
     let expiring =

@@ -35,7 +35,15 @@ pub enum ImportError {
     Request(#[from] ClientError),
 }
 
-/// Replaces the values of each key in `input` by those of its lines, and returns the number of keys.
+/// What an import has done.
+#[derive(Default)]
+pub struct Counts {
+    pub keys: u64,
+    /// The values that it has skipped, because they had expired.
+    pub expired: u64,
+}
+
+/// Replaces the values of each key in `input` by those of its lines.
 ///
 /// `send` sends one update to the cluster, and `codec` gives that cluster's size limits. `freeze_time`
 /// returns the time that the next updates carry. Values that were concurrent in the export remain concurrent.
@@ -44,7 +52,7 @@ pub fn import(
     codec: Codec,
     freeze_time: &dyn Fn() -> u64,
     send: &mut dyn FnMut(StoreOp) -> Result<(), ClientError>,
-) -> Result<u64, ImportError> {
+) -> Result<Counts, ImportError> {
     let bytes_max = PAGE_BYTES.min(codec.request_bytes_max() / 2);
     let mut batch = Batch {
         changes: Vec::new(),
@@ -53,8 +61,7 @@ pub fn import(
         replaces: true,
         last: None,
         is_key_begun: false,
-        keys: 0,
-        now_ms: freeze_time(),
+        counts: Counts::default(),
         freeze_time,
         send,
     };
@@ -65,7 +72,7 @@ pub fn import(
             Ok(Some(line)) => batch.add_line(&line)?,
             Ok(None) => {
                 batch.flush()?;
-                return Ok(batch.keys);
+                return Ok(batch.counts);
             }
             Err(reason) => {
                 batch.flush()?;
@@ -193,11 +200,21 @@ fn amounts(sum: i128) -> impl Iterator<Item = i64> {
     iter::repeat_n(step, steps).chain([rest])
 }
 
-/// Gives a change the time that it has left. Returns `None` if it has expired.
-fn with_expiry(mut change: StoreOp, expiry: Option<Expiry>, now_ms: u64) -> Option<StoreOp> {
+/// Gives a change the time that it has left. If it has expired since its line was read, only its replacing
+/// of the present values remains.
+fn with_expiry(
+    mut change: StoreOp,
+    expiry: Option<Expiry>,
+    now_ms: u64,
+    replaces: bool,
+) -> Option<StoreOp> {
+    if matches!(expiry, Some(Expiry::At(ms)) if ms <= now_ms) {
+        let StoreOp::Write { key, .. } = change else { return None };
+        return replaces.then_some(StoreOp::Delete(key));
+    }
+
     if let Some(ttl_ms) = change.ttl_ms_mut() {
         *ttl_ms = match expiry {
-            Some(Expiry::At(ms)) if ms <= now_ms => return None,
             Some(Expiry::At(ms)) => Some((ms - now_ms).min(TTL_MS_MAX)),
             Some(Expiry::After(ms)) => Some(ms),
             None => None,
@@ -222,10 +239,7 @@ struct Batch<'a> {
     last: Option<(String, Discriminant<Value>)>,
     /// Whether a value of the present key has been written. Until then, all have expired.
     is_key_begun: bool,
-    /// The number of keys so far.
-    keys: u64,
-    /// The time of the last update, in milliseconds since 1970.
-    now_ms: u64,
+    counts: Counts,
     freeze_time: &'a dyn Fn() -> u64,
     send: &'a mut dyn FnMut(StoreOp) -> Result<(), ClientError>,
 }
@@ -239,8 +253,9 @@ impl Batch<'_> {
         for (index, value) in line.values.iter().enumerate() {
             let expiry = line.expiry_of(index);
             let kind = (line.key.clone(), mem::discriminant(value));
-            if matches!(expiry, Some(Expiry::At(ms)) if ms <= self.now_ms) {
+            if matches!(expiry, Some(Expiry::At(ms)) if ms <= (self.freeze_time)()) {
                 self.last = Some(kind).filter(|_| !self.is_key_begun).or(self.last.take());
+                self.counts.expired += 1;
                 continue;
             }
 
@@ -254,7 +269,7 @@ impl Batch<'_> {
                 }
                 self.replaces = is_first;
             }
-            self.keys += u64::from(is_first);
+            self.counts.keys += u64::from(is_first);
 
             // A counter or a collection would otherwise keep its present content.
             if is_first && !value.is_whole() {
@@ -280,10 +295,10 @@ impl Batch<'_> {
 
     fn flush(&mut self) -> Result<(), ClientError> {
         self.bytes = 0;
-        self.now_ms = (self.freeze_time)();
+        let now_ms = (self.freeze_time)();
         let changes = self.changes.drain(..);
         let mut changes: Vec<_> = changes
-            .filter_map(|(change, expiry)| with_expiry(change, expiry, self.now_ms))
+            .filter_map(|(change, expiry)| with_expiry(change, expiry, now_ms, self.replaces))
             .collect();
 
         let op = match changes.len() {

@@ -92,7 +92,7 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
     let result = import::import(input, codec, &|| client.connection().freeze_time(), &mut send);
     bar.clear();
 
-    let keys = result.map_err(|error| {
+    let counts = result.map_err(|error| {
         let (code, remedy) = match &error {
             ImportError::Request(
                 ClientError::OutcomeUnknown { .. } | ClientError::SessionLost { .. },
@@ -107,7 +107,13 @@ pub fn import(args: &ImportArgs) -> Result<(), CliError> {
         };
         CliError::new(code, format!("{name}: {error}. The import is incomplete. {remedy}"))
     })?;
-    println!("imported {}", format_key_count(keys));
+    println!("imported {}", format_key_count(counts.keys));
+    if counts.expired > 0 {
+        eprintln!(
+            "values that were skipped, because their `expires_ms` has passed: {}",
+            counts.expired
+        );
+    }
     Ok(())
 }
 

@@ -186,13 +186,18 @@ impl PageOptions {
 /// Narrows a query to a page. Fails if the query would ignore an option.
 pub fn with_page(query: StoreQuery, options: &PageOptions) -> Result<StoreQuery, String> {
     let PageOptions { prefix, after, limit, backward } = options;
+    let misplaced = || {
+        "--after, --limit and --backward are for `keys`, `entries`, `scan` and `elements`. --prefix is for \
+         the first three and `changes`, unless you name the prefix as a word".to_owned()
+    };
+
     if let StoreQuery::Changes(own) = &query {
         let has_only_prefix = own.is_empty() && after.is_none() && limit.is_none() && !backward;
         let prefix = prefix.clone().filter(|_| has_only_prefix);
-        return prefix.map(StoreQuery::Changes).ok_or_else(usage::<Store>);
+        return prefix.map(StoreQuery::Changes).ok_or_else(misplaced);
     }
 
-    let (mut query, direction) = query.to_paged().ok_or_else(usage::<Store>)?;
+    let (mut query, direction) = query.to_paged().ok_or_else(misplaced)?;
     match &mut query {
         PagedQuery::Keys(page) | PagedQuery::Entries(page) | PagedQuery::Scan(page)
             if prefix.is_none() || page.prefix.is_empty() =>
@@ -208,7 +213,7 @@ pub fn with_page(query: StoreQuery, options: &PageOptions) -> Result<StoreQuery,
             }
             page.limit = limit.or(page.limit);
         }
-        _ => return Err(usage::<Store>()),
+        _ => return Err(misplaced()),
     }
     Ok(query.going(if *backward { Direction::Backward } else { direction }))
 }

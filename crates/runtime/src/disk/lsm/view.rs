@@ -195,8 +195,17 @@ impl View {
 
     /// Returns the items after the last known empty range, and the end of the keys before that range.
     fn last_part(&self, keys: &Range<Vec<u8>>) -> (Items, Vec<u8>) {
-        let jump =
-            self.empty_ranges.last_in((Bound::Included(&keys.start), Bound::Excluded(&keys.end)));
+        let last_before = |end: &Vec<u8>| {
+            self.empty_ranges.last_in((Bound::Included(&keys.start), Bound::Excluded(end)))
+        };
+        let mut jump = last_before(&keys.end);
+        // A range that begins after the last of the keys skips none of them, so the search would not advance.
+        if let Some(Jump { from: Bound::Included(last), .. }) = &jump
+            && keys.end.strip_suffix(&[0]) == Some(last)
+        {
+            jump = last_before(last);
+        }
+
         let (next, start) = match jump {
             Some(Jump { from: Bound::Included(last), to }) => ([last, vec![0]].concat(), to),
             Some(Jump { from: Bound::Excluded(end), to }) => (end, to),
@@ -353,6 +362,27 @@ impl Rows for Snapshot {
 mod tests {
     use super::*;
     use crate::disk::lsm::Shared;
+
+    #[test]
+    fn backward_search_finds_the_rows_within_an_empty_range() {
+        let directory = tempfile::tempdir().unwrap();
+        let shared = Shared::create(TreeFiles::new(directory.path(), Arc::default())).unwrap();
+        let write = |keys: Vec<u8>, row: Option<Vec<u8>>| {
+            shared.ingest(Box::new(move |_, out| {
+                keys.iter().try_for_each(|key| out(vec![*key], row.clone()))
+            }))
+        };
+        write((1..50).collect(), None).unwrap().view().empty_ranges.add(vec![0], vec![50]);
+        let snapshot = write(vec![0, 20, 21, 49, 60], Some(Vec::new())).unwrap();
+
+        for (end, expected) in
+            [(99, &[60, 49, 21, 20, 0][..]), (21, &[20, 0]), (30, &[21, 20, 0]), (1, &[0])]
+        {
+            let found: Vec<_> = snapshot.keys(vec![0]..vec![end]).rev().collect();
+
+            assert_eq!(found.concat(), expected);
+        }
+    }
 
     #[test]
     fn search_joins_the_pieces_of_an_empty_range() {

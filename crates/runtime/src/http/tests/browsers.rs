@@ -163,12 +163,24 @@ fn small_burst_keeps_each_token() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let mut jar = Jar::default();
 
-    for (count, cookies) in [(1, 1), (2, 2), (1, 1), (8, 9), (8, 9), (1, 8)] {
+    for (count, cookies) in [(1, 1), (2, 2), (1, 1), (6, 7), (6, 7), (1, 6)] {
         let tokens = jar.burst(&cluster, count);
 
         assert_eq!(jar.0.len(), cookies);
         assert!(tokens.iter().all(|token| jar.0.values().any(|own| own == token)));
     }
+}
+
+#[test]
+fn burst_at_one_member_overwrites_no_token_of_another() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let mut jar = Jar::default();
+    let few: Vec<_> = (0..4).map(|_| jar.put(&cluster, 0)).collect();
+    let many: Vec<_> = (0..12).map(|_| jar.put(&cluster, 1)).collect();
+
+    few.iter().chain(&many).for_each(|reply| jar.take(reply));
+
+    assert!(few.iter().all(|reply| jar.0.values().any(|token| *token == reply.session)));
 }
 
 #[test]
@@ -186,7 +198,7 @@ fn cookies_stay_few_at_many_servers_and_with_late_responses() {
     }
     late.iter().for_each(|reply| jar.take(reply));
 
-    assert!(jar.0.len() <= 5 * 2 + 7, "{}", jar.header());
+    assert!(jar.0.len() <= 5 * (2 + 4) + 1, "{}", jar.header());
 }
 
 #[test]

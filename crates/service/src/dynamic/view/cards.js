@@ -40,9 +40,13 @@ export function patch(parent, children) {
 
 /** Fetches a response with its whole body as `text`. Fails if the server is dead or hung. */
 export async function fetchText(url, { signal, ...options } = {}) {
-  const signals = [AbortSignal.timeout(TIMEOUT_MS), ...(signal ? [signal] : [])];
+  const controller = new AbortController();
+  for (const reason of [AbortSignal.timeout(TIMEOUT_MS), signal]) {
+    if (reason?.aborted) controller.abort();
+    reason?.addEventListener('abort', () => controller.abort());
+  }
   try {
-    const response = await fetch(url, { ...options, signal: AbortSignal.any(signals) });
+    const response = await fetch(url, { ...options, signal: controller.signal });
     return { ok: response.ok, status: response.status, headers: response.headers, text: await response.text() };
   } catch (cause) {
     throw new Error(NO_ANSWER, { cause });
