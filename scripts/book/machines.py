@@ -29,7 +29,8 @@ BOOK = os.environ.get("BOOK", ROOT)
 TEXT = Path(BOOK, PAGE).read_text()
 CONFIG, READ_REPLICAS = re.findall(r"```toml\n(.*?)```", TEXT, re.S)
 # The API lets us read the value of one replica. The page offers it only with tokens, which these machines need not.
-CONFIG += 'api = "8080"\n'
+if "\napi = " not in CONFIG:
+    CONFIG += 'api = "8080"\n'
 BACKUPS_PAGE = "docs/operate/backups.md"
 INIT = next(command.text for command in book.parse(PAGE, TEXT, sys.exit) if "chinwag init" in command.text)
 CONFIG_PATH = INIT.split()[-1]
