@@ -165,6 +165,36 @@ fn clock_that_jumps_ahead_without_a_peer_deletes_nothing() {
     assert!(site.stored("login")[0]);
 }
 
+/// The member cannot tell this from a suspension of its machine, or from a correction of all clocks.
+#[test]
+fn remembered_clocks_do_not_outvote_the_own_one() {
+    let site = Site::new();
+    site.0.isolate(&[0]);
+    site.0.pass(20 * SECOND);
+    site.0.cluster().nodes.iter_mut().for_each(|node| node.clock_error_ms = 9 * HOUR_MS);
+
+    site.write("login", 300);
+    site.heal();
+    site.0.pass(60 * SECOND);
+
+    assert_eq!(site.stored("login"), [true; 3]);
+}
+
+#[test]
+fn clock_that_is_behind_costs_at_most_the_downtime() {
+    for uptime_s in [0, 3, 6] {
+        let site = Site::new();
+        site.0.pass(uptime_s * SECOND);
+        site.reboot(1, -9 * HOUR_MS, true);
+
+        site.write("login", 60);
+        site.heal();
+        site.0.pass(48 * SECOND);
+
+        assert_eq!(site.stored("login"), [true; 3], "{uptime_s}");
+    }
+}
+
 #[test]
 fn member_goes_by_its_own_clock_if_its_only_peer_is_behind() {
     let site = Site::new();

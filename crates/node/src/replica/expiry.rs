@@ -117,6 +117,9 @@ impl Expiry {
         let own_ms = self.own_clock.filter(|_| !cx.machine.node().is_read_replica())?.at(cx.now);
         if !self.is_confirmed(cx) {
             let certain_ms = self.certain_clock.map_or(0, |clock| clock.at(cx.now));
+            // The member may have run for some time after it stored its time.
+            let own_ms =
+                if own_ms < certain_ms { certain_ms + millis(STORE_INTERVAL) } else { own_ms };
             return Some(cx.machine.node().unconfirmed_time(own_ms, certain_ms));
         }
 

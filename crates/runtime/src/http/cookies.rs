@@ -33,12 +33,12 @@ const UNIQUE_MAX: usize = 2;
 const UNIQUE_COUNTS_FOR: Duration = Duration::from_secs(60);
 
 /// The number of shared names in a group. With the unique ones, each of a browser's six connections for
-/// HTTP/1.1 has a name.
+/// HTTP/1.1 has a name, unless another server has just deleted those.
 const SHARED_NAMES: usize = 4;
 
 /// The number of groups of shared names. Members use different groups as far as possible, because in a
 /// partition, the token of one does not cover the updates of another.
-const GROUPS: u64 = 6;
+const GROUPS: u64 = 5;
 
 /// The mark of a burst, after the prefix. The shared names add their group and a number to it.
 const BURST: &str = "burst";
