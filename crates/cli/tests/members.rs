@@ -211,7 +211,7 @@ fn backup_without_a_quorum_is_kept_but_fails() {
     let file = cluster.file("backup");
     let (code, reason) = failure(&cluster.call(&["backup", file.to_str().unwrap()]));
 
-    assert!(code == Some(1) && reason.contains("no quorum of the members"), "{reason}");
+    assert!(code == Some(3) && reason.contains("no quorum of the members"), "{reason}");
     assert!(file.exists());
 }
 

@@ -138,13 +138,15 @@ fn directory_in_place_of_a_file_is_called_missing() {
     configure("", "", &address);
     text(&run_with("file", "init"));
     fs::create_dir(directory.path().join("mount")).unwrap();
+    let certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+    fs::write(directory.path().join("pem"), certificate).unwrap();
 
     for (config, shared, own) in [
         ("mount", "", ""),
         ("file", "key_file = 'mount'", ""),
         ("file", "", "api_tokens = 'mount'"),
         ("file", "", "api_certificate = 'mount'\napi_private_key = 'file'"),
-        ("file", "", "api_certificate = 'file'\napi_private_key = 'mount'"),
+        ("file", "", "api_certificate = 'pem'\napi_private_key = 'mount'"),
     ] {
         configure(shared, own, &address);
         let (_, error) = said(&run_with(config, "serve"));

@@ -456,11 +456,10 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
     });
     let try_put = || client_of(&cluster, 0, Duration::from_secs(2)).update(put(0)).is_ok();
 
-    // A compaction can free some space after the first attempt.
-    wait_until("the disk counts as full", || {
-        fs::write(format!("{tables}/filler"), vec![1; 32 << 20]).unwrap_err();
-        !try_put()
-    });
+    // Hundreds of puts can still fit into the preallocated part of the journal.
+    fs::write(format!("{tables}/filler"), vec![1; 32 << 20]).unwrap_err();
+    let refusal = (0..10_000).find_map(|_| client.update(put(0)).err());
+    assert!(matches!(refusal, Some(ClientError::Refused(Refusal::DiskFull))), "{refusal:?}");
     update_in_batches((100..stored).map(|key| StoreOp::Delete(key.to_string())).collect());
 
     wait_until("the space returns", try_put);
