@@ -65,11 +65,12 @@ pub(crate) fn forcing<S: Hashable>(translator: &Rc<Translator<S>>) -> Value {
     Value::construct(const { Tag::named("Build_Forcing") }, [is_forced, decide, tick, fence])
 }
 
-/// Returns Coq's `settings`, for a replica that discards all it can in each step.
+/// Returns Coq's `settings`, for a replica that discards either all it can in a step, or nothing.
 pub(crate) fn settings<S: Hashable>(node: &ReplicaNode, replica: &DurableState<S>) -> Value {
     let partners: Vec<u64> = node.partners.iter().map(|peer| peer.0.into()).collect();
     let batch = if node.settings(replica).ack_replicas() > 1 { 1 } else { node.batch };
     let limit = |limit: usize| (limit as u64).encode();
+    let discards = node.limits.discard_records > 0;
 
     let fields = [
         partners.encode(),
@@ -79,7 +80,7 @@ pub(crate) fn settings<S: Hashable>(node: &ReplicaNode, replica: &DurableState<S
         limit(node.limits.pending_updates),
         limit(node.limits.waiting_queries),
         limit(node.limits.ordered_batch),
-        Value::native(|[_, wanted]| Ok(wanted.clone())),
+        Value::native(move |[old, wanted]| Ok(if discards { wanted } else { old }.clone())),
     ];
     Value::construct(const { Tag::named("Mksettings") }, fields)
 }

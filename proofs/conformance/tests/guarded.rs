@@ -227,6 +227,7 @@ fn serving_replicas_take_only_proved_steps() {
     let work_until =
         |running: &[u16], line, times| work_until(&client, directory, running, line, times);
 
+    work_until(&ALL, "event: records are discarded", ALL.len());
     for (killed, survivors) in [(2, [0, 1]), (0, [1, 2])] {
         work_until(&ALL, "event: a period begins", ALL.len());
         processes[usize::from(killed)] = None;

@@ -70,9 +70,12 @@ impl Guard {
             }
             StepInput::Handled(input) => {
                 let input = typed().input(input);
-                let attempt = |holds_proposals: bool, drops_command: bool| {
+                let attempt = |delays_discard: bool, holds_proposals: bool, drops_command: bool| {
                     let mut node = self.node.clone();
                     let mut before = before();
+                    if delays_discard {
+                        node.limits.discard_records = 0;
+                    }
                     if holds_proposals {
                         node.limits.ordered_batch = 0;
                     }
@@ -81,11 +84,19 @@ impl Guard {
                     ensure_same(proved, fx)
                 };
 
-                // The host does not report whether it has delayed a proposal, or dropped an old command.
-                attempt(false, false).or_else(|mismatch| {
-                    let fits = attempt(true, false).or_else(|_| attempt(false, true));
-                    fits.or_else(|_| attempt(true, true)).map_err(|_| mismatch)
-                })?;
+                // The host does not report whether it has delayed a discard or a proposal, or dropped an old
+                // command. The proof allows each of these.
+                let attempts = |delays: bool| {
+                    attempt(delays, false, false).or_else(|mismatch| {
+                        let fits = attempt(delays, true, false);
+                        let fits = fits.or_else(|_| attempt(delays, false, true));
+                        fits.or_else(|_| attempt(delays, true, true)).map_err(|_| mismatch)
+                    })
+                };
+
+                // A failed attempt is slow, so begin with the likelier limit.
+                let delays = !has_discarded(step);
+                attempts(delays).or_else(|mismatch| attempts(!delays).map_err(|_| mismatch))?;
                 Ok(kind_of(&input))
             }
         }
@@ -121,6 +132,9 @@ impl Observer for Guard {
             ),
         }
 
+        if has_discarded(step) {
+            self.note("event: records are discarded");
+        }
         if step.journal.iter().any(|change| matches!(change, Change::Trim { .. })) {
             self.note("event: a log is trimmed");
         }
@@ -140,6 +154,10 @@ impl Observer for Guard {
             }
         }
     }
+}
+
+fn has_discarded(step: &Step<'_>) -> bool {
+    step.journal.iter().any(|change| matches!(change, Change::Discard { .. }))
 }
 
 /// Loads the tables of a state into memory. After a checkpoint they are on disk, and a comparison reads them
