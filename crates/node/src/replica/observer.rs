@@ -14,6 +14,7 @@ use chinwag_proto::{
     Destination, Refusal, Sender,
     causal::{ReplicaId, RequestId},
     membership::Membership,
+    node::Limits,
 };
 use std::{any::Any, collections::BTreeMap, net::SocketAddr};
 
@@ -121,6 +122,8 @@ pub trait Observer: Any + Send {
 pub struct Step<'a> {
     /// The cause of the step.
     pub input: StepInput<'a>,
+    /// The limits of the last handler, with which the host can delay discards and proposals.
+    pub limits: &'a Limits,
     /// Changes of the durable replica.
     pub journal: &'a [Change],
     /// The messages to send.

@@ -245,6 +245,7 @@ impl StateMachine {
     pub fn trace(&self, input: StepInput<'_>, fx: &Effects, observer: &mut dyn Observer) {
         observer.stepped(&Step {
             input,
+            limits: &self.node.limits,
             journal: &fx.journal,
             sends: &fx.sends,
             state: &self.state,

@@ -70,33 +70,16 @@ impl Guard {
             }
             StepInput::Handled(input) => {
                 let input = typed().input(input);
-                let attempt = |delays_discard: bool, holds_proposals: bool, drops_command: bool| {
-                    let mut node = self.node.clone();
+                let node = ReplicaNode { limits: *step.limits, ..self.node.clone() };
+                let attempt = |drops_command: bool| {
                     let mut before = before();
-                    if delays_discard {
-                        node.limits.discard_records = 0;
-                    }
-                    if holds_proposals {
-                        node.limits.ordered_batch = 0;
-                    }
                     before.consensus.command.take_if(|_| drops_command);
                     let (proved, fx) = oracle.step(&node, &before, &input)?;
                     ensure_same(proved, fx)
                 };
 
-                // The host does not report whether it has delayed a discard or a proposal, or dropped an old
-                // command. The proof allows each of these.
-                let attempts = |delays: bool| {
-                    attempt(delays, false, false).or_else(|mismatch| {
-                        let fits = attempt(delays, true, false);
-                        let fits = fits.or_else(|_| attempt(delays, false, true));
-                        fits.or_else(|_| attempt(delays, true, true)).map_err(|_| mismatch)
-                    })
-                };
-
-                // A failed attempt is slow, so begin with the likelier limit.
-                let delays = !has_discarded(step);
-                attempts(delays).or_else(|mismatch| attempts(!delays).map_err(|_| mismatch))?;
+                // The host does not report whether it has dropped an old command.
+                attempt(false).or_else(|mismatch| attempt(true).map_err(|_| mismatch))?;
                 Ok(kind_of(&input))
             }
         }
@@ -132,7 +115,7 @@ impl Observer for Guard {
             ),
         }
 
-        if has_discarded(step) {
+        if step.journal.iter().any(|change| matches!(change, Change::Discard { .. })) {
             self.note("event: records are discarded");
         }
         if step.journal.iter().any(|change| matches!(change, Change::Trim { .. })) {
@@ -154,10 +137,6 @@ impl Observer for Guard {
             }
         }
     }
-}
-
-fn has_discarded(step: &Step<'_>) -> bool {
-    step.journal.iter().any(|change| matches!(change, Change::Discard { .. }))
 }
 
 /// Loads the tables of a state into memory. After a checkpoint they are on disk, and a comparison reads them
