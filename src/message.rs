@@ -144,7 +144,8 @@ pub enum Refusal {
     },
     /// The client's authentication key is unknown or revoked, or its role does not permit the request.
     NotPermitted,
-    /// The update needs consensus, and the replica cannot reach a quorum of the members.
+    /// The replica cannot reach a quorum of the members. The update needs consensus, or the query reads an
+    /// expired value that the replica may not remove alone.
     NoQuorum,
     /// The update has asked for an optimistic [check](crate::node::CheckState), and its client has not seen a
     /// value that it should replace. The session retries automatically with newer dependencies.

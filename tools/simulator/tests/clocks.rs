@@ -62,7 +62,7 @@ impl Site {
         match self.0.client_of(replica, 2 * SECOND).query(query) {
             Ok(StoreAnswer::Values(values)) => Some(!values.is_empty()),
             Ok(StoreAnswer::Keys(keys)) => Some(!keys.is_empty()),
-            Err(ClientError::Refused(Refusal::Overloaded)) => None,
+            Err(ClientError::Refused(Refusal::Overloaded | Refusal::NoQuorum)) => None,
             other => panic!("{other:?}"),
         }
     }
@@ -155,14 +155,69 @@ fn certain_time_advances_across_restarts_without_a_peer() {
 
 #[test]
 fn clock_that_jumps_ahead_without_a_peer_deletes_nothing() {
+    for jump_ms in [50_000, 9 * HOUR_MS] {
+        let site = Site::new();
+        site.reboot(1, 0, true);
+        site.0.pass(60 * SECOND);
+        site.write("login", 40);
+
+        site.0.cluster().nodes[0].clock_error_ms = jump_ms;
+        site.0.pass(10 * SECOND);
+
+        assert!(site.stored("login")[0], "{jump_ms}");
+    }
+}
+
+#[test]
+fn outvoted_member_expires_its_new_values_when_cut_off() {
+    for error_ms in [-9 * HOUR_MS, 9 * HOUR_MS] {
+        let site = Site::new();
+        site.reboot(1, error_ms, false);
+        site.write("old", 1_000);
+        site.0.isolate(&[0]);
+        site.0.pass(20 * SECOND);
+
+        site.write("short", 5);
+        site.0.pass(3 * SECOND);
+        let before = site.reads(0, "short");
+        site.0.pass(4 * SECOND);
+
+        assert_eq!((before, site.reads(0, "short")), (Some(true), Some(false)), "{error_ms}");
+        assert!(site.stored("old")[0], "{error_ms}");
+    }
+}
+
+/// The member has been alone for longer than its clock is ahead, so the value looks like one of its own.
+#[test]
+fn value_of_a_peer_is_not_recent_after_a_heal() {
     let site = Site::new();
-    site.reboot(1, 0, true);
-    site.write("login", 100);
+    site.reboot(1, 60_000, false);
+    site.0.isolate(&[0]);
+    site.0.pass(120 * SECOND);
+    site.0.client_of(1, 10 * SECOND).update(write("login", "here", Some(40_000))).unwrap();
 
-    site.0.cluster().nodes[0].clock_error_ms = 9 * HOUR_MS;
-    site.0.pass(10 * SECOND);
+    site.0.isolate(&[]);
+    site.0.cut(0, 1);
+    site.0.cut(0, 2);
+    site.0.pass(20 * SECOND);
 
-    assert!(site.stored("login")[0]);
+    assert_eq!(site.stored("login"), [true; 3]);
+}
+
+#[test]
+fn refused_read_fails_before_its_timeout() {
+    let site = Site::new();
+    site.write("login", 10);
+    site.reboot(60, 0, true);
+    site.0.pass(5 * SECOND);
+    site.0.cluster().switch_off(ReplicaId(1));
+    site.0.cluster().switch_off(ReplicaId(2));
+    let began = site.0.cluster().now;
+
+    let result = site.0.client(0, 60 * SECOND).query(StoreQuery::Lookup("login".into()));
+
+    assert!(matches!(result, Err(ClientError::Refused(Refusal::NoQuorum))), "{result:?}");
+    assert!(Duration::from_micros(site.0.cluster().now - began) < 5 * SECOND);
 }
 
 /// The member cannot tell this from a suspension of its machine, or from a correction of all clocks.
@@ -223,7 +278,7 @@ fn read_replica_refuses_only_overdue_values() {
         site.0.pass(SECOND);
         let replies = site.0.take_replies();
         assert_eq!(replies.len(), 1);
-        replies[0] == Packet::Message(Message::Refused { id, reason: Refusal::Overloaded })
+        replies[0] == Packet::Message(Message::Refused { id, reason: Refusal::NoQuorum })
     };
 
     let with_contact = is_refused("link");

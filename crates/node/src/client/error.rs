@@ -342,7 +342,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
         }
         Refusal::NoQuorum => {
             "the replica cannot reach a quorum, which conditions, locks, fresh reads and other ordered \
-             updates need. `chinwag doctor` shows the broken links"
+             updates need, and without which it may be unable to remove an expired value that a query \
+             reads. `chinwag doctor` shows the broken links"
         }
         Refusal::MissingDependency => {
             "this session has seen an update that the replica lacks: the replica cannot reach its origin or \

@@ -4,8 +4,10 @@
 //! protocol decides which time to trust, and makes the update that removes the values.
 //!
 //! Until it has read one of these, its own clock is *unconfirmed*. It then removes values by its *certain
-//! time*: the last trusted time that it has stored, plus its uptime. Only values that were written since its
-//! start expire by the clock that gave them their deadlines, because an offset cancels out.
+//! time*: the last trusted time that it has stored, plus its uptime. A member that is cut off, and remembers
+//! no clock that agrees with its own, is in doubt too. In both cases, only the *recent* values, which it has
+//! written since the last update of another member, expire by the clock that gave them their deadlines,
+//! because an offset cancels out.
 //!
 //! A replica that is left with overdue values refuses the queries that would read them. If it hid these
 //! values instead, a client could overwrite live data that it believes to be absent.
@@ -60,6 +62,7 @@ pub(super) struct Expiry {
     started_at: Duration,
     sweep_at: Duration,
     store_at: Duration,
+    steady: Option<SteadyPeriod>,
     /// The time up to which the recent values are removed.
     recent_swept_ms: u64,
     rescan_at: Duration,
@@ -74,12 +77,22 @@ pub(super) struct Expiry {
     has_reported_alone: bool,
 }
 
+/// The period in which one clock has given the deadlines of all new values, and has not jumped ahead.
+#[derive(Clone, Copy)]
+struct SteadyPeriod {
+    since: Duration,
+    /// That clock, as of the last sweep.
+    clock: TimeOfDay,
+    /// The number of applied updates that other members have accepted or ordered.
+    foreign_updates: u128,
+}
+
 /// The times of one sweep, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sweep {
     /// A member removes the values that have expired by this time. `None` at a read replica.
     pub cutoff_ms: Option<u64>,
-    /// The further values that a member with an unconfirmed clock removes.
+    /// The further values that a member removes if it is alone, and doubts its clock.
     pub recent: Option<Recent>,
     /// The values that have expired by this time should be gone.
     pub overdue_ms: u64,
@@ -203,9 +216,10 @@ impl Expiry {
         let delayed = |ms: u64| ms.saturating_sub(millis(delay));
 
         let cutoff_ms = delayed(time.earliest_ms);
-        let recent = (!self.is_confirmed(cx)).then(|| {
-            // This follows a jump of the clock, so that it never includes an older value.
-            let written_from_ms = time.latest_ms.saturating_sub(millis(self.uptime(cx.now)));
+        let steady_for = self.steady_for(cx, time.latest_ms);
+        let is_alone = !self.is_confirmed(cx) || reachable_peers(cx, peers).next().is_none();
+        let recent = (is_alone && time.earliest_ms < time.latest_ms).then(|| {
+            let written_from_ms = time.latest_ms.saturating_sub(millis(steady_for));
             let now_ms = delayed(time.latest_ms);
             let swept_ms = self.recent_swept_ms.min(now_ms).saturating_sub(RECENT_OVERLAP_MS);
             Recent { written_from_ms, deadlines_from_ms: swept_ms.max(written_from_ms), now_ms }
@@ -216,6 +230,26 @@ impl Expiry {
         let usual_delay_ms = if self.delays_clients(cx.now) { 0 } else { USUAL_DELAY_MS };
         let overdue_ms = delayed(believed_ms).saturating_sub(usual_delay_ms);
         Some(Sweep { cutoff_ms: Some(cutoff_ms), recent, overdue_ms })
+    }
+
+    /// Returns for how long all new values have got their deadlines from the clock that now shows `time_ms`.
+    fn steady_for(&mut self, cx: &HostParts, time_ms: u64) -> Duration {
+        let value_ts = cx.machine.durable().value_ts();
+        let foreign_updates = value_ts.weight() - u128::from(value_ts.get(cx.machine.node().id));
+
+        // Another member's clock has given the deadlines of its updates. They can arrive before that member
+        // counts as reachable. And after a jump ahead, the own values would expire early.
+        let mut since = cx.now;
+        if let Some(earlier) = self.steady
+            && earlier.foreign_updates == foreign_updates
+            && time_ms <= earlier.clock.at(cx.now) + CLOCK_TOLERANCE_MS
+        {
+            since = earlier.since;
+        }
+
+        let clock = TimeOfDay::new(cx.now, time_ms);
+        self.steady = Some(SteadyPeriod { since, clock, foreign_updates });
+        cx.now - since
     }
 
     /// Notes that a removal has left overdue values.

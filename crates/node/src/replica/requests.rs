@@ -67,7 +67,7 @@ impl Host {
             is_installing,
             has_unreachable_dependency: self.has_unreachable_dependency(&message),
             is_stopping: self.handover.is_some(),
-            reads_overdue: self.reads_overdue(&message),
+            overdue_refusal: self.overdue_refusal(&message),
             can_order: self.peers.can_order(envelope.now),
         };
 
@@ -211,13 +211,17 @@ impl Host {
         }
     }
 
-    /// Returns whether a message is a query that may read a value which should have expired.
-    fn reads_overdue(&self, message: &Message) -> bool {
-        let (Message::Query { query, .. }, Some(now_ms)) = (message, self.expiry.overdue_ms())
-        else {
-            return false;
-        };
-        ReplicaNode::reads_overdue(self.cx.machine.durable(), query, now_ms)
+    /// Returns the refusal of a query that may read a value which should have expired.
+    fn overdue_refusal(&self, message: &Message) -> Option<Refusal> {
+        let Message::Query { query, .. } = message else { return None };
+        if !ReplicaNode::reads_overdue(self.cx.machine.durable(), query, self.expiry.overdue_ms()?)
+        {
+            return None;
+        }
+
+        // A backlog of removals soon ends, but a partition does not. With `NoQuorum`, the client looks for a
+        // better connected member, and fails if there is none instead of retrying here until its timeout.
+        Some(if self.is_isolated() { Refusal::NoQuorum } else { Refusal::Overloaded })
     }
 
     /// Returns whether a message is an update with dependencies that this replica lacks and cannot get.

@@ -60,8 +60,8 @@ pub(super) struct Candidate<'a> {
     pub is_installing: bool,
     /// Whether an update depends on one that this replica lacks and cannot get.
     pub has_unreachable_dependency: bool,
-    /// Whether the message is a query that may read a value which should have expired.
-    pub reads_overdue: bool,
+    /// The refusal of a query that may read a value which should have expired.
+    pub overdue_refusal: Option<Refusal>,
     /// Whether the replica is shutting down gracefully.
     pub is_stopping: bool,
     /// Whether a quorum is available for ordered updates, as far as the replica knows.
@@ -164,7 +164,7 @@ impl Admission {
                 Self::check_update(update, class, candidate, &cx.machine)
             }
             Message::Query { prev, .. } if is_lost(prev) => Some(Refusal::Restored.into()),
-            Message::Query { .. } => candidate.reads_overdue.then(|| Refusal::Overloaded.into()),
+            Message::Query { .. } => candidate.overdue_refusal.map(Denial::from),
             _ => is_full_after_failure(message, &cx.machine).then(|| Refusal::Overloaded.into()),
         };
         if let Some(denial) = denial {
@@ -389,7 +389,7 @@ mod tests {
                 is_foreign: false,
                 is_installing: false,
                 has_unreachable_dependency: false,
-                reads_overdue: false,
+                overdue_refusal: None,
                 is_stopping: false,
                 can_order: true,
             };
