@@ -13,6 +13,10 @@ use std::{
 /// Maximum number of ranges. Beyond it, all are forgotten.
 const EMPTY_RANGES_MAX: usize = 256;
 
+/// Maximum number of empty ranges that one scan skips at each of its ends. It is limited because they are all
+/// looked up before the scan begins.
+const JUMPS_MAX: usize = 16;
+
 /// Ranges in which an ordered map has no rows. The mutex lets read-only scans add what they discover.
 #[derive(Debug)]
 #[derive_where(Default)]
@@ -71,6 +75,27 @@ impl<K: Ord + Clone> EmptyRanges<K> {
                 ranges.insert(key.clone(), EmptyRange { excludes_start: true, end });
             }
         }
+    }
+
+    /// Returns the empty ranges that a search of these keys meets first from either end, in ascending order.
+    pub(super) fn at_ends_of(&self, (start, end): (Bound<&K>, Bound<&K>)) -> Vec<Jump<K>> {
+        let mut front: Vec<Jump<K>> = Vec::new();
+        while front.len() < JUMPS_MAX {
+            let start = front.last().map_or(start, |jump| Bound::Included(&jump.to));
+            let Some(jump) = self.first_in((start, end)) else { return front };
+            front.push(jump);
+        }
+
+        let start = Bound::Included(&front[JUMPS_MAX - 1].to);
+        let mut back: Vec<Jump<K>> = Vec::new();
+        while back.len() < JUMPS_MAX {
+            let end = back.last().map_or(end, |jump| jump.from.as_ref());
+            let Some(jump) = self.last_in((start, end)) else { break };
+            back.push(jump);
+        }
+
+        front.extend(back.into_iter().rev());
+        front
     }
 
     /// Returns the first empty range that a search of these keys meets.

@@ -45,10 +45,6 @@ const READ_AHEAD_ROWS: usize = 16;
 /// A scan that steps over this many consecutive tombstones remembers their range as empty.
 const TOMBSTONE_RUN_MIN: usize = 16;
 
-/// Maximum number of empty ranges that one scan skips. It is limited because they are all looked up before
-/// the scan begins.
-const JUMPS_MAX: usize = 16;
-
 /// The number of rows from which a table estimates the size of its changes.
 const SAMPLED_ROWS: usize = 16;
 
@@ -486,17 +482,13 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         F: Fn(&'a Self, (Bound<&K>, Bound<&K>)) -> I,
     {
         let empty_ranges = self.base.as_ref().map(|base| &base.empty_ranges);
-        let jump_from = |start: Bound<&K>| empty_ranges?.first_in((start, end));
+        let jumps = empty_ranges.map(|ranges| ranges.at_ends_of((start, end)));
+        let mut jumps = jumps.unwrap_or_default().into_iter().peekable();
 
+        let first_part = slots(self, (start, jumps.peek().map_or(end, |jump| jump.from.as_ref())));
         let mut later_parts = Vec::new();
-        let mut jump = jump_from(start);
-        let first_end = jump.as_ref().map_or(end, |jump| jump.from.as_ref());
-        let first_part = slots(self, (start, first_end));
-        while let Some(Jump { to, .. }) = jump.take() {
-            if later_parts.len() < JUMPS_MAX {
-                jump = jump_from(Bound::Included(&to));
-            }
-            later_parts.push((to, jump.as_ref().map_or(end, |jump| jump.from.as_ref()).cloned()));
+        while let Some(Jump { to, .. }) = jumps.next() {
+            later_parts.push((to, jumps.peek().map_or(end, |jump| jump.from.as_ref()).cloned()));
         }
 
         let later = later_parts

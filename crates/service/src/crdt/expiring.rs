@@ -290,6 +290,12 @@ impl<K: Key + Datum> Deadlines<K> {
         self.rows.is_empty()
     }
 
+    /// Returns whether one of the selected rows is overdue, or too many rows are overdue to tell.
+    pub fn may_be_overdue(&self, now_ms: u64, is_selected: impl Fn(&K) -> bool) -> bool {
+        let overdue = self.rows.range_keys(..).take_while(|row| row.0 <= now_ms);
+        overdue.enumerate().any(|(count, row)| count == EXPIRY_ROWS_MAX || is_selected(&row.1))
+    }
+
     /// Returns the keys of the selected rows that have been overdue longest, up to the limits of one
     /// [`Expiry`]. `is_recent` must call [`Register::is_recent`] for the row with a key.
     pub fn overdue(&self, recent: Recent, is_recent: impl Fn(&K) -> bool) -> Vec<K> {

@@ -26,6 +26,10 @@ use std::{
     ops::{Bound, RangeInclusive},
 };
 
+/// The most rows that [`Collection::has_overdue`] reads, so that a query for a part of a large collection
+/// does not cost as much as the whole.
+const SEARCHED_ROWS_MAX: u64 = 200;
+
 /// All rows of one kind, such as the elements of all sets. A row is addressed by its key in the store and a
 /// [`Name`] within that key.
 ///
@@ -204,7 +208,8 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         self.deadlines.overdue(recent, is_recent)
     }
 
-    /// Returns whether a visible row of a key has an overdue value.
+    /// Returns whether a visible row of a key has an overdue value. For a large collection, it can also
+    /// return `true` if many other rows are overdue.
     pub fn has_overdue(
         &self,
         key: &str,
@@ -212,10 +217,14 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         hidden: Vec<&Timestamp>,
         now_ms: u64,
     ) -> bool {
-        stats.expiring_rows > 0
-            && self
-                .rows(key, stats, Bound::Included(N::least()), hidden)
-                .any(|(_, row)| row.is_overdue(now_ms))
+        if stats.expiring_rows == 0 {
+            return false;
+        }
+        if stats.rows > SEARCHED_ROWS_MAX {
+            return self.deadlines.may_be_overdue(now_ms, |(of_key, _)| of_key == key);
+        }
+        let mut rows = self.rows(key, stats, Bound::Included(N::least()), hidden);
+        rows.any(|(_, row)| row.is_overdue(now_ms))
     }
 
     /// Removes the overdue values of a row.

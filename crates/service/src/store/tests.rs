@@ -218,6 +218,27 @@ fn reading_the_last_element_skips_removed_rows() {
     }
 }
 
+#[test]
+fn both_ends_skip_their_own_of_many_removed_ranges() {
+    let (mut store, disk) = on_disk(&filled(2_001, insert));
+    for number in (1..=2_001).filter(|number| number % 50 != 1) {
+        let removal = StoreOp::Remove { key: key(), element: name(number) };
+        with_update(2_001 + number, 2_001, &removal, |update| store.apply(update));
+    }
+    let page = |limit| PagedQuery::Elements(ElementPage { key: key(), after: None, limit });
+    let mut all: Vec<_> = (1..=2_001).step_by(50).map(name).collect();
+    assert_eq!(read_in_pages(&store, page(None).going(Direction::Forward)), all);
+
+    for direction in [Direction::Forward, Direction::Backward] {
+        assert_eq!(read_in_pages(&store, page(None).going(direction)), all);
+        disk.reads.store(0, Relaxed);
+
+        assert_eq!(read_in_pages(&store, page(Some(5)).going(direction)), all[..5]);
+        assert!(disk.reads.load(Relaxed) < 30, "{direction:?}: {:?}", disk.reads);
+        all.reverse();
+    }
+}
+
 /// Returns the keys or elements of a query and of the pages that follow it, each as a text.
 fn read_in_pages(store: &Store, query: StoreQuery) -> Vec<String> {
     let mut texts = Vec::new();
@@ -641,6 +662,69 @@ fn reindex_keeps_a_folded_sum() {
     let sum = store.answer(&StoreQuery::Lookup(key()));
     assert_eq!(sum, StoreAnswer::Values(vec![StoreValue::Counter(201)]));
     assert_eq!(store, before);
+}
+
+/// Returns each kind of query that reads a key, with the key as its prefix.
+fn queries_of(key: &str) -> Vec<StoreQuery> {
+    let page = || Page { prefix: key.into(), ..Page::default() };
+    let elements = ElementPage { key: key.into(), ..ElementPage::default() };
+    let paged = [
+        PagedQuery::Keys(page()),
+        PagedQuery::Entries(page()),
+        PagedQuery::Scan(page()),
+        PagedQuery::Elements(elements),
+    ];
+
+    let mut queries = vec![
+        StoreQuery::Get(key.into()),
+        StoreQuery::Lookup(key.into()),
+        StoreQuery::Length(key.into()),
+        StoreQuery::Element { key: key.into(), name: name(1) },
+        StoreQuery::Read(vec!["absent".into(), key.into()]),
+        StoreQuery::Changes(key.into()),
+    ];
+    for query in paged {
+        queries.push(query.clone().going(Direction::Forward));
+        queries.push(query.going(Direction::Backward));
+    }
+    queries
+}
+
+#[test]
+fn only_queries_of_an_overdue_key_read_overdue() {
+    let text: Fill = |_| StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: None };
+    for fill in [text, add, insert, set_field, push] {
+        let mut store = filled(1, |_| StoreOp::Put { key: "other".into(), value: key() });
+        let mut op = fill(1);
+        *op.ttl_ms_mut().unwrap() = Some(1_000);
+        with_update(2, 1, &op, |update| store.apply(update));
+
+        for (query, of_other) in queries_of(&key()).iter().zip(queries_of("other")) {
+            let found = [(query, 999), (query, 1_000), (&of_other, 1_000)];
+            let found = found.map(|(query, now_ms)| store.reads_overdue(query, now_ms));
+
+            assert_eq!(found, [false, true, false], "{query:?} after {op:?}");
+        }
+    }
+}
+
+#[test]
+fn search_for_overdue_elements_reads_few_rows() {
+    // Another set has 400 elements that expire earlier, and the last element is the next one to expire.
+    let (store, disk) = on_disk(&filled(3_000, |number| {
+        let (key, ttl_ms) =
+            if number <= 400 { ("other".into(), number) } else { (key(), 4_000 - number) };
+        StoreOp::Insert { key, element: name(number), ttl_ms: Some(ttl_ms) }
+    }));
+
+    for (key, now_ms, may_read) in
+        [("key", 100, false), ("key", 1_000, true), ("other", 0, false), ("other", 1, true)]
+    {
+        disk.reads.store(0, Relaxed);
+
+        assert_eq!(store.reads_overdue(&StoreQuery::Length(key.into()), now_ms), may_read);
+        assert!(disk.reads.load(Relaxed) < 300, "{:?}", disk.reads);
+    }
 }
 
 #[test]
