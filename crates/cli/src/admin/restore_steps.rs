@@ -75,7 +75,8 @@ fn on_machines(address: &str, suffix: &str) -> String {
 
 /// Returns the steps for `packaging/kubernetes.yaml`, in which an address begins with the name of its pod.
 ///
-/// `each` continues after an error, because a pod with an empty volume keeps exiting and runs no command.
+/// `each` continues after an error, because a pod with an empty volume keeps exiting and runs no command. A
+/// pod that was only slow would then serve while its directory is moved, so `none_serves` looks for one.
 ///
 /// `kubectl exec` has no timeout, and hangs if the pod's node dies meanwhile. The program `timeout` would
 /// bypass an alias or function with which the operator selects the namespace, so `read -t` limits the wait.
@@ -103,12 +104,18 @@ fn in_kubernetes(address: &str, suffix: &str) -> String {
         done
       done
     }}
-    each touch $volume/paused && kubectl delete --wait=false $pods && await_new_pods &&
+    none_serves() {{
+      for pod in $pods; do
+        ! exec_within 60 $pod -- test ! -e $volume/paused &>/dev/null ||
+          {{ echo \"$pod is not paused\"; return 1; }}
+      done
+    }}
+    each touch $volume/paused && kubectl delete --wait=false $pods && await_new_pods && none_serves &&
       each mv -T $volume/data $volume/data.{suffix} &&
       exec_within 600 -i {pod} -- env CHINWAG_RING=- /usr/libexec/chinwag/start.sh \
         restore $volume/data.{suffix} < OPERATOR_RING &&
       each rm -f $volume/paused
-  Run these in bash. If the wait or `restore` fails or times out, the pods stay paused. Remove the cause, \
+  Run these in bash. If a step fails or times out, the paused pods stay so. Remove the cause, \
   and repeat the last four lines. You can leave an empty pod that cannot start out of `pods`. Once \
   `restore` has succeeded, repeat only the last line."
     )
@@ -125,7 +132,8 @@ mod tests {
           case $* in
             'get pods'*) echo a;;
             get*) echo $POD_STATE;;
-            *restore*) return $RESTORE_STATUS;;
+            *' test '*) test $OUTCOME = unpaused;;
+            *restore*) test $OUTCOME = restored;;
             *) echo $*;;
           esac
         }
@@ -133,29 +141,36 @@ mod tests {
         exec 2>&1";
 
     /// Runs the steps for Kubernetes, and returns their output with the other calls of `kubectl`.
-    fn run_steps(pod_state: &str, restore_status: &str) -> String {
+    fn run_steps(pod_state: &str, outcome: &str) -> String {
         let steps = in_kubernetes("chinwag-1.chinwag:4001", "1800000000");
         let steps = steps.replace("OPERATOR_RING", "/dev/null");
         let commands: Vec<_> = steps.lines().filter(|line| line.starts_with("    ")).collect();
         let script = format!("{FAKES}\n{}", commands.join("\n"));
 
         let mut shell = Command::new("bash");
-        shell.env("POD_STATE", pod_state).env("RESTORE_STATUS", restore_status);
+        shell.env("POD_STATE", pod_state).env("OUTCOME", outcome);
         String::from_utf8(shell.args(["-c", &script]).output().unwrap().stdout).unwrap()
     }
 
     #[test]
     fn pods_resume_only_after_a_successful_restore() {
-        for status in ["0", "1"] {
-            let calls = run_steps("Running", status);
+        for outcome in ["restored", "failed"] {
+            let calls = run_steps("Running", outcome);
 
-            assert_eq!(calls.contains(" rm -f "), status == "0", "{calls}");
+            assert_eq!(calls.contains(" rm -f "), outcome == "restored", "{calls}");
         }
     }
 
     #[test]
+    fn no_directory_is_moved_while_a_pod_serves() {
+        let calls = run_steps("Running", "unpaused");
+
+        assert_eq!(calls.lines().last(), Some("a is not paused"), "{calls}");
+    }
+
+    #[test]
     fn steps_give_up_if_an_old_pod_stays() {
-        let calls = run_steps("2027-01-05T18:00:00ZRunning", "0");
+        let calls = run_steps("2027-01-05T18:00:00ZRunning", "restored");
 
         let expected = [
             "exec a -- touch /var/lib/chinwag/paused",
