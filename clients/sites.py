@@ -2,7 +2,7 @@
 
     python sites.py PROGRAM [SITES...]      needs gunicorn, and the client with Django
 
-`BACKLOG_MB` sets the size of the updates that a returning replica lacks. The table in the book has 40.
+`BACKLOG_MB` sets the size of the updates that a returning replica lacks.
 
 Each site has a replica, a shop that knows all servers, and users who stay there. The test checks behaviour,
 and only prints the times, as a table. While its replica is up, a shop gets no answer from other servers.

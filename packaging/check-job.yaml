@@ -1,6 +1,6 @@
 # Checks and simulates on eight machines at once. Each pod takes one share, and the log of a failed pod shows
 # the violation. Build the target `check` of the Dockerfile, push the image, and set `image` below.
-# docs/operate/containers.md#large-checks has the commands that run the Job and print its verdict.
+# tools/README.md#large-checks has the commands that run the Job and print its verdict.
 apiVersion: batch/v1
 kind: Job
 metadata:

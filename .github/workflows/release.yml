@@ -1,5 +1,5 @@
 # A tag such as v0.1.0 makes a draft release, with the files of `scripts/release.sh` for x86-64 and arm64.
-# docs/contributing.md has the whole procedure.
+# .ci/releasing.md has the whole procedure.
 name: Release
 
 on:

@@ -9,7 +9,7 @@
 //! 2. A request for any replica is one packet, which chooses its replica when it arrives.
 //! 3. A message other than gossip is lost only at the end of a run. Until then it is merely late.
 //!
-//! `docs/learn/stateright.md#the-compact-form` gives the reasons. They do not hold for a property that may
+//! `models/README.md#the-compact-form` gives the reasons. They do not hold for a property that may
 //! look at the whole state, which therefore needs the plain form.
 
 mod tables;
