@@ -1,5 +1,5 @@
-//! Ensures that only one process at a time is accepted as a given peer. `mod.rs` sends the resulting
-//! challenges and rejections.
+//! Ensures that only one process at a time is accepted as a given peer. `verification.rs` sends the
+//! resulting challenges and rejections.
 //!
 //! Cloning a machine also clones its config file, keys and data directory, so two processes can claim to be
 //! the same replica. Each message between replicas therefore carries an [`InstanceId`]. When a new instance

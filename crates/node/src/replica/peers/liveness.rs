@@ -63,6 +63,8 @@ pub(super) struct Liveness {
     heard: Option<(Duration, SocketAddr)>,
     last_error: Option<(Duration, LinkError)>,
     round_trip: Duration,
+    /// Whether the peer has stopped cleanly, and has not started since.
+    has_stopped: bool,
 }
 
 impl Liveness {
@@ -75,6 +77,7 @@ impl Liveness {
             heard: None,
             last_error: None,
             round_trip: Duration::ZERO,
+            has_stopped: false,
         }
     }
 
@@ -85,6 +88,7 @@ impl Liveness {
     /// Records a heartbeat from the peer. If our own heartbeat is due soon, it is brought forward so that it
     /// shares a datagram with our reply.
     pub fn on_heartbeat(&mut self, now: Duration) {
+        self.has_stopped = false;
         if self.unanswered == 0 && self.probe_at <= now + HEARTBEAT_INTERVAL / 2 {
             self.probe_at = self.probe_at.min(now);
         }
@@ -103,8 +107,15 @@ impl Liveness {
         }
     }
 
+    /// Records that the peer has shut down cleanly. It is probably restarting, so it gets the full
+    /// [`LOST_AFTER`] timeout to come back.
+    pub fn on_stopped(&mut self, now: Duration) {
+        self.has_stopped = true;
+        self.on_contact(now);
+    }
+
     /// Resets the failure detector, as if the peer had just replied.
-    pub fn on_contact(&mut self, now: Duration) {
+    fn on_contact(&mut self, now: Duration) {
         self.replied_at = now;
         self.probe_at = now + HEARTBEAT_INTERVAL;
         self.unanswered = 0;
@@ -154,6 +165,10 @@ impl Liveness {
 
     pub fn replied_at(&self) -> Duration {
         self.replied_at
+    }
+
+    pub fn has_stopped(&self) -> bool {
+        self.has_stopped
     }
 
     /// Returns whether a heartbeat had to be retried, and still has no reply.

@@ -115,11 +115,11 @@ impl Sources {
     fn release_forwarder(&mut self, origin: ReplicaId, count: u64, peers: &[Peer]) {
         let Some(&(forwarder, chosen_at)) = self.forwarders.get(&origin) else { return };
         let is_back = match self.usual_source(origin) {
-            Some(usual) => peers[usual.index()].reported_at > Some(chosen_at),
+            Some(usual) => peers[usual.index()].received.reported_at() > Some(chosen_at),
             None => self.is_voter,
         };
 
-        if is_back && count >= peers[forwarder.index()].reported.get(origin) {
+        if is_back && count >= peers[forwarder.index()].received.reported().get(origin) {
             self.forwarders.remove(&origin);
             self.missing.remove(&origin);
         }
@@ -141,12 +141,11 @@ impl Sources {
         }
 
         let source = source.map(|source| source.id);
-        let has_more = |peer: &&Peer| {
-            peer.is_active && (peer.trimmed.get(origin)..peer.reported.get(origin)).contains(&count)
-        };
+        let has_more =
+            |peer: &&Peer| peer.is_active && peer.received.has_next_record(origin, count);
         let candidates = peers.iter().filter(has_more).filter(|peer| Some(peer.id) != source);
         let candidates = candidates.filter(|peer| !peer.is_absent(now));
-        if is_late && let Some(next) = candidates.max_by_key(|peer| peer.reported_at) {
+        if is_late && let Some(next) = candidates.max_by_key(|peer| peer.received.reported_at()) {
             if Some(next.id) == self.usual_source(origin) {
                 self.forwarders.remove(&origin);
             } else {
@@ -186,12 +185,12 @@ mod tests {
         let Peers { mut all, mut sources, .. } = Peers::new(&config, 0, Duration::ZERO);
 
         let records = |count| members.zero().with(origin, count);
-        all[hub.index()].reported = records(10);
+        all[hub.index()].received.on_report(Duration::ZERO, &records(10));
         sources.on_report(&records(10));
         sources.update(MS, &records(0), &all);
         sources.update(2 * SECOND, &records(0), &all);
 
-        all[origin.index()].reported_at = Some(3 * SECOND);
+        all[origin.index()].received.on_report(3 * SECOND, &records(0));
         let chosen = [5, 10].map(|count| {
             sources.update(3 * SECOND, &records(count), &all);
             sources.source(origin)
