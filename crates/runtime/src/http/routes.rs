@@ -17,7 +17,8 @@ use crate::http::{
     sessions::{Api, KEY_OVERHEAD_BYTES, Session, Sessions},
     store, strict,
     versions::{self, ClientVersion, SERVICE_VERSION},
-    watch::{LocalSubscriptions, watch},
+    watch::watch,
+    watch_source::LocalSubscriptions,
 };
 use axum::{
     Extension, Router,
