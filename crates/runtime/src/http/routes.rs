@@ -31,12 +31,12 @@ use axum::{
 };
 use chinwag_node::{
     client::{
-        ClientError, IdempotencyKey, Output, Scope,
+        ClientError, IdempotencyKey, Operation, Output, Scope, TokenReuse,
         pool::{ANSWER_TIMEOUT, ApiRequest, TokenSource, reveals_data},
     },
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable, validate},
     replica::Subscriptions,
-    wire::SessionError,
+    wire::{SessionError, SessionToken},
 };
 use chinwag_proto::{
     Refusal,
@@ -204,6 +204,43 @@ pub async fn run_update(
     source: Option<(&[u8], &ClientVersion)>,
 ) -> Result {
     let headers = &head.headers;
+    let (update, key_memory) = check_request(api, rights, headers, original, source)?;
+    let is_ordered = ErasedService::order(&update.op) != Order::Causal;
+    let sent = SentUpdate {
+        ordered_op: if is_ordered { Some(update.op.clone()) } else { None },
+        has_key: update.key.is_some(),
+        reads_operations: source.is_none_or(|(_, version)| version.reads_operations()),
+    };
+
+    let (session, seen) = begin(api, rights, headers, is_ordered).await?;
+    let (session, choice) = choose_token(session, seen.source(), rights, head, update).await?;
+    let operation = match choice {
+        TokenChoice::Send(operation) => operation,
+        TokenChoice::Retry { token, problem } => {
+            return Ok(seen.with_token(token).attach(problem.into_response()));
+        }
+    };
+
+    let memory = (head.extensions.get::<BodyMemory>().cloned(), key_memory);
+    let (session, result) = session.send_update(operation, memory).await;
+    build_response(api, headers, &session, seen, &sent, result)
+}
+
+/// An update that is valid and permitted, in the server's version of the service.
+struct ValidUpdate {
+    op: ErasedOp,
+    key: Option<IdempotencyKey>,
+    reuse: Option<TokenReuse>,
+}
+
+/// Checks an update, its headers and the rights of its client. Also returns the memory charged for its keys.
+fn check_request(
+    api: &Sessions,
+    rights: &Rights,
+    headers: &HeaderMap,
+    original: ErasedOp,
+    source: Option<(&[u8], &ClientVersion)>,
+) -> Result<(ValidUpdate, Option<Permit>)> {
     let (text, version) = source.unzip();
     let op = match version {
         Some(version) => version.op(original.clone())?,
@@ -219,72 +256,115 @@ pub async fn run_update(
 
     // The idempotency key covers the operation before its migration, so that an upgraded server still
     // recognises a retry.
-    let key = idempotency::key(headers, rights.token_name(), &original, text)?
-        .map(|key| IdempotencyKey { version: version.and_then(ClientVersion::number), ..key });
+    let mut key = idempotency::key(headers, rights.token_name(), &original, text)?;
+    if let Some(key) = &mut key {
+        key.version = version.and_then(ClientVersion::number);
+    }
     let reuse = idempotency::token_reuse(headers)?;
-    drop(original);
 
-    let is_ordered = ErasedService::order(&op) != Order::Causal;
-    let sent = is_ordered.then(|| op.clone());
-    let (session, seen) = begin(api, rights, headers, is_ordered).await?;
+    Ok((ValidUpdate { op, key, reuse }, key_memory))
+}
 
-    let has_key = key.is_some();
+/// Whether an update can be sent with the token of its session.
+enum TokenChoice {
+    Send(Operation),
+    /// An update with an idempotency key but no usable session token is refused, and gets a token for its
+    /// retry.
+    Retry {
+        token: SessionToken,
+        problem: Problem,
+    },
+}
+
+/// Decides whether an update can use the client's session tokens, and lets the session catch up if it needs a
+/// new one.
+async fn choose_token(
+    session: Session,
+    source: TokenSource,
+    rights: &Rights,
+    head: &Parts,
+    update: ValidUpdate,
+) -> Result<(Session, TokenChoice)> {
+    let ValidUpdate { op, key, reuse } = update;
     let is_checked = reuse.is_some_and(|reuse| reuse.is_checked);
     let is_indirect = is_checked && !idempotency::is_direct(head);
     // The result of the check tells whether a key has a value, so it needs the right to read.
     let is_check_forbidden =
         is_checked && rights.check_read(&ErasedService::keys_of_update(&op)).is_err();
+
+    // With an idempotency key, the token fixes the dependencies of every retry, so it must suit the update.
+    let has_key = key.is_some();
     let lacks_token = has_key && !session.with_session(|session| session.has_token_for(&op, reuse));
     let lacks_context = has_key && session.with_session(|session| session.lacks_context_of(&op));
 
-    let mut tokens = seen.source();
     let is_token_wrong = is_indirect || is_check_forbidden || lacks_token;
-    let lacks_only_context = lacks_context && !is_token_wrong && tokens == TokenSource::Header;
-    if is_token_wrong || lacks_context {
-        tokens = tokens.into_unsuitable();
-    }
+    let tokens = if is_token_wrong || lacks_context { source.into_unsuitable() } else { source };
     let request = ApiRequest::Update { op, key, reuse, tokens };
+
     let preparation = session.prepare(request.preparation());
     let session = if lacks_context {
-        let prepared = tokio::time::timeout(idempotency::CONTEXT_WAIT_MAX, preparation).await;
-        prepared.map_err(|_| idempotency::context_required())??
+        // The request is refused in any case, and its client must learn that before it gives up.
+        match tokio::time::timeout(idempotency::CONTEXT_WAIT_MAX, preparation).await {
+            Ok(prepared) => prepared?,
+            Err(_) => return Err(idempotency::context_required()),
+        }
     } else {
         preparation.await?
     };
 
-    // An update with an idempotency key but no usable session token is refused, and gets a token for its
-    // retry.
-    let Some(operation) = request.into_operation() else {
-        let token = session.token_for_update();
-        let problem = if is_indirect {
-            idempotency::indirect_connection()
-        } else if lacks_only_context && !is_checked {
-            idempotency::context_required()
-        } else {
-            idempotency::session_required(&token)
-        };
-        return Ok(seen.with_token(token).attach(problem.into_response()));
-    };
+    if let Some(operation) = request.into_operation() {
+        return Ok((session, TokenChoice::Send(operation)));
+    }
 
-    let memory = (head.extensions.get::<BodyMemory>().cloned(), key_memory);
-    let (session, result) = session.send_update(operation, memory).await;
+    let token = session.token_for_update();
+    let lacks_only_context = lacks_context && !is_token_wrong && source == TokenSource::Header;
+    let problem = if is_indirect {
+        idempotency::indirect_connection()
+    } else if lacks_only_context && !is_checked {
+        idempotency::context_required()
+    } else {
+        idempotency::session_required(&token)
+    };
+    Ok((session, TokenChoice::Retry { token, problem }))
+}
+
+/// The facts about an update on which its response depends.
+struct SentUpdate {
+    /// The operation, if the update is ordered.
+    ordered_op: Option<ErasedOp>,
+    has_key: bool,
+    /// Whether the client can read the operations of the server's version.
+    reads_operations: bool,
+}
+
+/// Builds the response to an update from the cluster's result.
+fn build_response(
+    api: &Sessions,
+    headers: &HeaderMap,
+    session: &Session,
+    seen: SessionTokens,
+    sent: &SentUpdate,
+    result: std::result::Result<Output, ClientError>,
+) -> Result {
     let is_expired = matches!(result, Err(ClientError::Refused(Refusal::OutsideWindow { .. })));
     let needs_token = reveals_data(&result) || is_expired;
     let ack = match result {
         Ok(Output::Acknowledged(ack)) => ack,
         Ok(_) => unreachable!("an update ends with its acknowledgement"),
         Err(ClientError::Declined(_)) if has_preconditions(headers) => {
-            return Ok(seen.after(&session).attach(preconditions::failed().into_response()));
+            return Ok(seen.after(session).attach(preconditions::failed().into_response()));
         }
         Err(error) if needs_token => {
-            return Ok(seen.after(&session).attach(Problem::from(error).into_response()));
+            return Ok(seen.after(session).attach(Problem::from(error).into_response()));
         }
         // Only this attempt is known to have failed. An earlier one may have reached another server, or this
         // one before a restart.
-        Err(error @ ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly)) if has_key => {
+        Err(error @ ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly))
+            if sent.has_key =>
+        {
             return Err(Problem::from(error).at("this attempt"));
         }
-        Err(error @ ClientError::Invalid(_)) if has_key => {
+        Err(error @ ClientError::Invalid(_)) if sent.has_key => {
             return Err(Problem::from(error).at("this attempt"));
         }
         Err(ClientError::Refused(Refusal::NotPermitted))
@@ -296,17 +376,25 @@ pub async fn run_update(
         }
         Err(error) => return Err(error.into()),
     };
-    api.note_served(&session);
+    api.note_served(session);
 
-    let position = is_ordered.then(|| ack.ts.ordered().to_string());
-    let is_readable = version.is_none_or(ClientVersion::reads_operations);
-    let outcome = ack.outcome.filter(|decided| is_readable && Some(decided) != sent.as_ref());
-    let recorded = Recorded { id: ack.id, position, outcome };
+    let mut recorded = Recorded { id: ack.id, position: None, outcome: None };
+    if sent.ordered_op.is_some() {
+        recorded.position = Some(ack.ts.ordered().to_string());
+    }
+    // An outcome that equals the operation tells the client nothing new.
+    if sent.reads_operations && ack.outcome != sent.ordered_op {
+        recorded.outcome = ack.outcome;
+    }
 
     // The update has taken effect, so omit an outcome that cannot be written as JSON instead of failing.
-    let body = json::write_data(api.service(), &recorded)
-        .or_else(|_| json::write(&Recorded { outcome: None, ..recorded }));
-    let response = seen.after(&session).respond(json_body(body)?);
+    let mut body = json::write_data(api.service(), &recorded);
+    if body.is_err() {
+        recorded.outcome = None;
+        body = json::write(&recorded);
+    }
+
+    let response = seen.after(session).respond(json_body(body)?);
     Ok((Extension(ack.id), response).into_response())
 }
 
