@@ -6,7 +6,7 @@ run. Needs Linux, Python 3.11 and micromamba, and installs absent peers into tar
 
 To measure another version, set CHINWAG to its program, CHINWAG_LOAD to its program `load`, and
 CHINWAG_CLIENTS to its directory `clients`. If both programs are given, nothing is compiled. The parts
-python, javascript, web and overload need only CHINWAG.
+web and overload need only CHINWAG.
 """
 
 import argparse
@@ -24,6 +24,7 @@ import types
 
 sys.dont_write_bytecode = True
 from benchmarks import costs, kills, loopback, mixed, operation, overload, sites, size, size_rows, table, tools, web
+from benchmarks.calls.part import GROUPS, calls
 from benchmarks.servers import Bench, Chinwag, Etcd, Valkey
 
 # Set when the script has started itself again in a network namespace of its own.
@@ -35,41 +36,43 @@ SIZES = {
     "update_rates": ([20, 200, 1000], [200]),
     "counted_requests": (500, 10), "keys": ([10**4, 10**5, 10**6, 10**7], [2000]),
     "large_mib": (1024, 4), "limit_data_mib": (10240, 4), "limit_mib": (512, 512), "churn_keys": (10**6, 2000),
-    "idle_s": (40, 0), "backlog": (10**7, 2000), "watches": (10**4, 200), "additions": (10**6, 1000),
-    "elements": (10**6, 1000), "kills": (200, 2), "power": (0, 0), "sessions": (10**7, 3000),
+    "idle_s": (40, 0), "backlog": (10**7, 2000), "kills": (200, 2), "power": (0, 0), "sessions": (10**7, 3000),
     "expiring_keys": (10**6, 200), "ttl_s": (300, 2), "fill_clients": (512, 8),
     "processes": (16, 2), "few_keys": (1000, 20), "etcd_keys_max": (10**6, 2000),
     "mixed_s": (3600, 6), "mixed_rate": (10, 1),
     "web_rounds": (7, 1), "web_warm_up_tours": (50, 1), "web_rtt_ms": (100, 4),
     "quota_percent": (5, 10), "overload_s": (8, 1), "overload_multiples": ([1, 2, 5, 10], [10]), "recovery_s": (20, 2),
+    # For `calls`: the operations in a sample, the scale of the groups' sizes, and whether redis-py uses hiredis.
+    "calls": (50, 2), "size_percent": (100, 1), "hiredis": (0, 0),
     # These find the capacity. In the short form, 64 would all wait for longer than the sample lasts.
     "overload_callers": (64, 2),
 }
 
-WITH_SERVERS = [loopback.python, loopback.javascript, loopback.one_replica, loopback.ycsb,
+WITH_SERVERS = [loopback.one_replica, loopback.ycsb,
                 loopback.three_replicas, costs.processor_time,
                 loopback.replicated_ycsb, loopback.clones, loopback.instructions,
                 operation.soak, operation.expiry, operation.subscribers, operation.members, mixed.mixed]
 # The parts of `size.py`, each with the systems that it measures.
 BY_SIZE = {size.keys: [Chinwag, Valkey, Etcd], size.large: [Chinwag, Etcd]} | {
-    part: [Chinwag] for part in [size.limit, size.churn, size.backlog, size.watches, size.counter, size.collections,
-                                 kills.kills]}
-WITH_OWN_TABLES = [overload.overload, web.web]
+    part: [Chinwag] for part in [size.limit, size.churn, size.backlog, kills.kills]}
+WITH_OWN_TABLES = [calls, overload.overload, web.web]
 PARTS = {part.__name__: part for part in [*WITH_SERVERS, *sites.ALL, *BY_SIZE, *WITH_OWN_TABLES]}
 WITH_NETWORKS = [*sites.ALL, web.web]
-WITHOUT_RUST_LOAD = {"python", "javascript", "web", "overload"}
-COMPARISON = ["python", "javascript", "one_replica", "three_replicas", "ycsb", "ordered", "request_times",
-              "instructions"]
+WITHOUT_RUST_LOAD = {"web", "overload"}
+COMPARISON = ["one_replica", "three_replicas", "ycsb", "ordered", "request_times", "instructions", "calls"]
 
 
 def read_arguments():
     parts = "parts:\n" + "\n".join(f"  {name:22}{part.__doc__}" for name, part in PARTS.items())
     sizes = "sizes:\n" + "\n".join(f"  {name:22}{full}" for name, (full, _) in SIZES.items())
-    parser = argparse.ArgumentParser(description=__doc__, epilog=f"{parts}\n\n{sizes}",
+    groups = "groups of the part calls:\n" + "\n".join(
+        f"  {name:22}{group.measure.__doc__}" for name, group in GROUPS.items())
+    parser = argparse.ArgumentParser(description=__doc__, epilog=f"{parts}\n\n{groups}\n\n{sizes}",
                                      formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"or `all`; default: {' '.join(COMPARISON)}")
     parser.add_argument("--short", action="store_true", help="the shortest form, unoptimised: judges no speed")
     parser.add_argument("--set", action="append", default=[], metavar="SIZE=NUMBER", help="changes a size")
+    parser.add_argument("--group", action="append", choices=GROUPS, metavar="GROUP", help="limits the part calls")
     parser.add_argument("--plots", type=pathlib.Path, metavar="DIR", help="also draws the results; needs matplotlib")
     arguments = parser.parse_args()
     options = {name: sizes[arguments.short] for name, sizes in SIZES.items()}
@@ -89,7 +92,7 @@ def read_arguments():
             parser.error(f"there is no part {name}; choose among {', '.join(PARTS)}")
     # Other tables must not interrupt the main one.
     arguments.parts = sorted(arguments.parts or COMPARISON, key=lambda name: PARTS[name] in WITH_OWN_TABLES)
-    return arguments, types.SimpleNamespace(samples={}, **options)
+    return arguments, types.SimpleNamespace(samples={}, groups=arguments.group, **options)
 
 
 def prepare(arguments):
@@ -100,10 +103,10 @@ def prepare(arguments):
     versions = tools.install_servers()
     if "web" in parts:
         versions |= tools.install_postgres()
-    if parts & {"python", "instructions", "web", "overload"}:
+    if parts & {"calls", "instructions", "web", "overload"}:
         packages = tools.DJANGO_PACKAGES if "web" in parts else {}
-        versions |= tools.install_python(packages | (tools.ASYNC_PACKAGES if "overload" in parts else {}))
-    if parts & {"javascript", "web"}:
+        versions |= tools.install_python(packages | (tools.ASYNC_PACKAGES if parts & {"calls", "overload"} else {}))
+    if parts & {"calls", "web"}:
         versions |= tools.install_javascript(tools.EXPRESS_PACKAGES if "web" in parts else {})
 
     print(", ".join(f"{name} {version}" for name, version in versions.items()), end="\n\n", flush=True)

@@ -1,15 +1,13 @@
 """Rates on one machine, beside Valkey and etcd. Every server syncs each write, and values have 100 bytes."""
 
 import itertools
-import json
-import random
 import re
 import secrets
 import statistics
-import subprocess
 
 from . import tools
-from .servers import WAIT_TIMEOUT_S, Chinwag, Etcd, Failure, Valkey, create, start_all
+from .calls.callers import Script, call
+from .servers import Chinwag, Etcd, Valkey, create, start_all
 from .table import Row
 
 # Each sample has its own request numbers, so that it writes other keys and values.
@@ -17,26 +15,12 @@ SAMPLES = itertools.count(1 << 40, 1 << 32)
 # The percentage of reads in each workload.
 YCSB = {"YCSB A": 50, "YCSB B": 95}
 
-# The least ratios of chinwag's rate to that of its peer, by the work or by the number of clients. They guard against
-# regressions, and are no goals: each is at most 0.6 of the ratio in the book, because runs differ that much.
-PYTHON_TARGETS = {"get": 0.1, "put": 0.24}
-JAVASCRIPT_TARGETS = {"get": 0.08, "put": 0.2}
+# The least ratios of chinwag's rate to that of its peer, by the number of clients. They guard against regressions,
+# and are no goals: each is at most 0.6 of the ratio in the book, because runs differ that much.
 GET_TARGETS = {1: 0.19}
 PUT_TARGETS = {1: 0.48, 64: 0.37}
 CAUSAL_TARGETS = {1: 1.8, 16: 2.1, 64: 1.7}
 FORCED_TARGETS = {1: 0.6, 16: 0.7, 64: 0.7}
-
-
-def python(bench, options):
-    """the blocking client, beside redis-py: plain, and tuned with hiredis and without its pool"""
-    peers = ["redis-py, tuned", "redis-py, plain"]
-    yield from compare_libraries(bench, options, "Python", tools.PYTHON_LOAD, peers, PYTHON_TARGETS)
-
-
-def javascript(bench, options):
-    """the client in Node.js, beside ioredis"""
-    command = tools.JAVASCRIPT_LOAD
-    yield from compare_libraries(bench, options, "JavaScript", command, ["ioredis"], JAVASCRIPT_TARGETS)
 
 
 def one_replica(bench, options):
@@ -112,18 +96,18 @@ def instructions(bench, options):
     [server] = create(Chinwag.configure(bench, 1))
     server.words[:0] = ["valgrind", "--tool=callgrind", f"--callgrind-out-file={bench.directory}/callgrind"]
     start_all([server])
-    clients = {"Rust": Native(server), "Python": Script(server, tools.PYTHON_LOAD, "chinwag", server.api)}
+    clients = {"Rust": Native(server).rate, "Python": Blocking(server).run}
     calls = options.counted_requests
     keys = max(1, calls // 5)
 
-    for language, client in clients.items():
-        client.rate("fill", keys=keys, count=keys)
+    for language, send in clients.items():
+        send("fill", keys=keys, count=keys)
         # A load without calls has the cost of connecting.
-        base = count_instructions(server, client, "get", keys=keys, count=0)
+        base = count_instructions(server, send, "get", keys=keys, count=0)
 
         for work in "get", "put":
             requests_before = server.metric("api_requests_total")
-            total = count_instructions(server, client, work, keys=keys, count=calls)
+            total = count_instructions(server, send, work, keys=keys, count=calls)
             yield Row(f"instructions for a {work} from {language}", (total - base) / calls, "")
 
             # Only a busy session writes in one round trip. This shows whether it was busy despite valgrind.
@@ -147,29 +131,18 @@ class Native:
         return sum(figures["per_second"] for figures in all_figures) * self.settings.get("batch", 1)
 
 
-class Script:
-    """A load generator in Python or JavaScript. One process runs all samples, so that it stays warm.
+class Blocking:
+    """The blocking client for Python, with the works and the numbers of `Native`."""
 
-    For each line of JSON in its input, it gets or puts the `entries` in turn, until it has made `count` calls
-    or `ms` have passed. Then it prints its rate as a line of JSON.
-    """
-
-    def __init__(self, server, command, library, port):
+    def __init__(self, server):
         self.server = server
-        self.library = library
-        words = [*command, library, port]
-        self.process = server.bench.spawn(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        self.script = Script(server.bench, tools.PYTHON_CALLS, "chinwag")
 
-    def rate(self, work, keys, count=1 << 50, ms=1000 * WAIT_TIMEOUT_S):
+    def run(self, work, keys, count):
         # As in the Rust load generator, keys have 16 bytes, and values 100 with six random bits each.
-        entries = [(f"{index:016}", secrets.token_urlsafe(75)) for index in random.sample(range(keys), keys)]
-        sample = {"work": work, "entries": entries, "count": count, "ms": ms}
-        print(json.dumps(sample), file=self.process.stdin, flush=True)
-
-        line = self.process.stdout.readline()
-        if not line:
-            raise Failure(f"the load for {self.library} exited with {self.process.wait()}")
-        return json.loads(line)["per_second"]
+        names = [f"{number % keys:016}" for number in range(count)]
+        steps = [call("get", key) if work == "get" else call("put", key, secrets.token_urlsafe(75)) for key in names]
+        self.script.run(self.server, steps)
 
 
 def compare(measure, ours, peers, options, targets, **load):
@@ -183,22 +156,6 @@ def compare(measure, ours, peers, options, targets, **load):
     medians = {client: statistics.median(samples) for client, samples in rates.items()}
     for name, peer in peers.items():
         yield Row(measure, medians[ours], "per s", name, medians[peer], at_least=targets.get(name))
-
-
-def compare_libraries(bench, options, language, command, libraries, targets):
-    chinwag, valkey = Chinwag.started(bench), Valkey.started(bench)
-    ours = Script(chinwag, command, "chinwag", chinwag.api)
-    peers = {library: Script(valkey, command, library, valkey.port) for library in libraries}
-    keys = options.few_keys
-
-    # This also lets Node.js compile the code before the first sample.
-    for client in ours, *peers.values():
-        client.rate("fill", keys, count=keys)
-        client.rate("get", keys, count=5 * keys)
-
-    for work, target in targets.items():
-        yield from compare(f"{language}, {work}", ours, peers, options, dict.fromkeys(peers, target),
-                           work=work, keys=keys)
 
 
 def compare_ycsb(replicas, chinwag, peer, options):
@@ -216,11 +173,11 @@ def fill(servers, keys):
         server.wait_until_idle()
 
 
-def count_instructions(server, client, work, **load):
+def count_instructions(server, send, work, **load):
     """Returns the instructions that a server under callgrind runs during a load."""
     control = ["vgdb", f"--pid={server.process.pid}", "--max-invoke-ms=0"]
     server.bench.run(*control, "zero")
-    client.rate(work, **load)
+    send(work, **load)
     server.bench.run(*control, "dump")
 
     [dump] = server.bench.directory.glob("callgrind.*")

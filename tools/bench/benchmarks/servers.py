@@ -1,5 +1,6 @@
 """Starts chinwag, Valkey and etcd, and reads their costs from /proc. The parts choose their load."""
 
+import base64
 import contextlib
 import json
 import os
@@ -13,6 +14,7 @@ import statistics
 import subprocess
 import threading
 import time
+import tomllib
 import urllib.request
 
 MIB = 1 << 20
@@ -67,7 +69,7 @@ class Server:
     """A subclass sets `words`, `data` and `address`, and defines `is_ready`."""
 
     # The other members of the cluster, if `started` has returned only this one.
-    others = ()
+    others: list = []
 
     def start(self, *more):
         self.process = self.bench.spawn_limited([*self.words, *more])
@@ -92,19 +94,40 @@ class Server:
     def wait_until_ready(self):
         self.wait_until(self.is_ready)
 
-    def wait_until_idle(self):
+    def wait_until_idle(self, quiet_s=0.2):
         """Waits up to 10 s for the end of background work, so that it counts for the step that caused it."""
+        self.require_running()
+
         def costs():
-            members = [self, *self.others]
+            members = self.running_members()
             return sum(map(Server.cpu_s, members)), sum(map(Server.written_mib, members))
 
-        for _ in range(50):
+        for _ in range(round(10 / quiet_s)):
             cpu_s, written_mib = costs()
-            time.sleep(0.2)
+            time.sleep(quiet_s)
             later_cpu_s, later_written_mib = costs()
             # The limits leave room for the reads of a probe.
-            if later_cpu_s - cpu_s < 0.06 and later_written_mib - written_mib < 0.1:
+            if later_cpu_s - cpu_s < 0.3 * quiet_s and later_written_mib - written_mib < 0.5 * quiet_s:
                 return
+
+    def running_members(self):
+        """Returns the members that `kill` has not stopped."""
+        return [member for member in [self, *self.others] if member.process.returncode is None]
+
+    def has_children(self):
+        pid = self.process.pid
+        return bool(pathlib.Path(f"/proc/{pid}/task/{pid}/children").read_text())
+
+    @contextlib.contextmanager
+    def cpu_used(self):
+        """Yields figures that get the `seconds` of all members and their ended children, also of new members."""
+        def totals():
+            pids = [member.process.pid for member in self.running_members()]
+            return {pid: process_cpu_s(pid) + ended_children_cpu_s(pid) for pid in pids}
+
+        figures, before = {}, totals()
+        yield figures
+        figures["seconds"] = sum(seconds - before.get(pid, 0) for pid, seconds in totals().items())
 
     def cpu_s(self):
         self.require_running()
@@ -230,6 +253,15 @@ class Chinwag(Server):
     def is_ready(self):
         return fetch(self.health, "/readyz")
 
+    def join(self, member):
+        """Starts this replica as a new member of another one's cluster."""
+        shutil.copy(member.address, self.address)
+        address = tomllib.loads(member.address.read_text())["replicas"][0]
+        self.start("--join", address, "--listen", f"127.0.0.1:{free_port()}", "--data-dir", self.data)
+
+    def has_key(self, key):
+        return json.loads(fetch(self.api, "/v1/query", json.dumps({"get": key}).encode()))["answer"]["value"]
+
     def has_empty_log(self):
         return self.metric("log_records") == 0
 
@@ -251,7 +283,7 @@ class Valkey(Server):
         self.data.mkdir()
         self.address = f"127.0.0.1:{self.port}"
         self.words = ["valkey-server", "--bind", "127.0.0.1", "--port", self.port, "--dir", self.data, "--save", "",
-                      "--appendonly", "yes", "--appendfsync", "always"]
+                      "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", 0]
 
     @classmethod
     def started(cls, bench):
@@ -272,9 +304,13 @@ class Valkey(Server):
         return start_all([server])[0]
 
     def is_ready(self):
+        return self.ask("GET probe").startswith(b"$")
+
+    def ask(self, command):
+        """Returns the unparsed reply to a command, which must be short."""
         with socket.create_connection(("127.0.0.1", self.port)) as connection:
-            connection.sendall(b"GET probe\r\n")
-            return connection.recv(99).startswith(b"$")
+            connection.sendall(f"{command}\r\n".encode())
+            return connection.recv(4096)
 
 
 class Etcd(Server):
@@ -288,7 +324,7 @@ class Etcd(Server):
         self.address = f"127.0.0.1:{self.port}"
         url = f"http://{self.address}"
         self.words = ["etcd", "--data-dir", self.data, "--listen-client-urls", url, "--advertise-client-urls", url,
-                      "--quota-backend-bytes", 8 << 30, *etcd_membership(peers, number)]
+                      "--quota-backend-bytes", 8 << 30, "--max-txn-ops", 1000, *etcd_membership(peers, number)]
         if len(peers) == 1:
             # With the default count of 100,000, the Raft log would keep all values in memory. With the default
             # timeout, a start would wait 1 to 2 s for an election.
@@ -310,6 +346,10 @@ class Etcd(Server):
 
     def is_ready(self):
         return fetch(self.port, "/v3/kv/range", b'{"key":"AA==","serializable":true}')
+
+    def has_key(self, key):
+        request = {"key": base64.b64encode(key.encode()).decode(), "serializable": True}
+        return "kvs" in json.loads(fetch(self.port, "/v3/kv/range", json.dumps(request).encode()))
 
     def back_up(self):
         return self.bench.run("etcdctl", "--endpoints", self.address, "snapshot", "save", self.bench.backup)
@@ -380,6 +420,12 @@ def peak_memory(process):
 def process_cpu_s(pid):
     """Returns the time of all threads, from the clock that `clock_getcpuclockid` would name."""
     return time.clock_gettime(~pid << 3 | 2)
+
+
+def ended_children_cpu_s(pid):
+    """Returns the time of the children for which a process has waited, in steps of 10 ms."""
+    fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
 
 def proc_fields(process, file):

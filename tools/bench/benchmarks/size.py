@@ -1,12 +1,9 @@
 """Costs as the data grow. Each part yields the size, the name and the figures of its steps for `size_rows.py`."""
 
-import contextlib
 import shutil
-import socket
 import time
-import tomllib
 
-from .servers import MIB, Chinwag, free_port, peak_memory, create, start_all
+from .servers import MIB, Chinwag, peak_memory, create, start_all
 
 LARGE_BYTES = 64 << 10
 LARGE = {"bytes": LARGE_BYTES, "clients": 16}
@@ -120,46 +117,6 @@ def backlog(bench, _, options):
     yield size, "return", larger_peaks(figures, returning, peer) | {"stall_ms": stall_ms}
 
 
-def watches(bench, _, options):
-    """puts of one client, alone and beside watches of other keys"""
-    size = options.watches
-    server = Chinwag.started(bench)
-    server.load("fill", count=1024, **Chinwag.FILL)
-    sample = {"keys": 1024, "ms": 2 * options.sample_ms}
-    yield size, "alone", server.load("put", **sample)
-    with contextlib.ExitStack() as connections:
-        for number in range(size):
-            connection = connections.enter_context(socket.create_connection(("127.0.0.1", server.api), 30))
-            connection.sendall(f"GET /v1/watch?key=w{number} HTTP/1.1\r\nHost: localhost\r\n\r\n".encode())
-            if b" 200" not in (response := connection.recv(4096)):
-                raise OSError(f"watch {number} was refused: {response}")
-        server.wait_until_idle()
-        yield size, "beside", server.load("put", **sample)
-
-
-def counter(bench, _, options):
-    """gets of a counter after 10 additions, and after many"""
-    server = Chinwag.started(bench)
-    for step, count in [("young", 10), ("old", options.additions - 10)]:
-        server.load("add", keys=1, count=count, **Chinwag.FILL)
-        server.wait_until(server.has_empty_log, pause_s=0.1)
-        server.wait_until_idle()
-        yield options.additions, step, server.load("get", keys=1, ms=options.sample_ms)
-
-
-def collections(bench, _, options):
-    """changes and pages of a set, a map and a list, with a tenth of their elements and with all"""
-    size = options.elements
-    server = Chinwag.started(bench)
-    sample = min(5_000, size // 20)
-    for step, first, end in [("small", 0, size // 10), ("large", size // 10, size)]:
-        for work in ["insert", "set-field", "push"]:
-            server.load(work, first=first, count=end - first - sample, **Chinwag.FILL)
-            yield size, f"{work} {step}", server.load(work, first=end - sample, count=sample, clients=64)
-        server.wait_until_idle()
-        yield size, f"page {step}", server.load("page", ms=options.sample_ms)
-
-
 def large_count(size_mib):
     return size_mib * MIB // LARGE_BYTES
 
@@ -191,9 +148,7 @@ def delete_all(server, size):
 def join(bench, source):
     new = Chinwag(bench, "new")
     with source.observed() as figures:
-        shutil.copy(source.address, new.address)
-        member = tomllib.loads(source.address.read_text())["replicas"][0]
-        new.start("--join", member, "--listen", f"127.0.0.1:{free_port()}", "--data-dir", new.data)
+        new.join(source)
         with peak_memory(new.process) as receiver:
             new.wait_until(new.is_ready, pause_s=0.05)
     return larger_peaks(figures, receiver)

@@ -94,22 +94,6 @@ def backlog_rows(figures, _):
     yield figures.row(f"slowest query in the return, {name}", "return", "stall_ms", "ms", at_most=250)
 
 
-def watches_rows(figures, _):
-    yield Row(f"CPU of a put beside {figures.size:,} watches", figures.get("beside", "cpu_us"), "µs",
-              "alone", figures.get("alone", "cpu_us"), 1.3)
-
-
-def counter_rows(figures, _):
-    yield Row(f"CPU of a get after {figures.size:,} additions", figures.get("old", "cpu_us"), "µs",
-              "young counter", figures.get("young", "cpu_us"), 1.5)
-
-
-def collections_rows(figures, _):
-    for work in ["insert", "set-field", "push", "page"]:
-        yield Row(f"CPU of {work} at {figures.size:,} elements", figures.get(f"{work} large", "cpu_us"), "µs",
-                  "a tenth of them", figures.get(f"{work} small", "cpu_us"), 3)
-
-
 def kills_rows(figures, _):
     for step in ["kills", "power failures"]:
         yield figures.row(f"{step} without a lost update", step, "done", "", at_least=figures.size)
@@ -118,7 +102,6 @@ def kills_rows(figures, _):
 
 
 ROWS = {"keys": keys_rows, "large": large_rows, "limit": limit_rows, "churn": churn_rows, "backlog": backlog_rows,
-        "watches": watches_rows, "counter": counter_rows, "collections": collections_rows,
         "kills": kills_rows}
 
 

@@ -17,8 +17,8 @@ SCRIPTS = ROOT / "tools/bench/clients"
 
 PYTHON = TOOLS / "python/bin/python"
 NODE_PROJECT = TOOLS / "javascript"
-PYTHON_LOAD = [PYTHON, SCRIPTS / "load.py"]
-JAVASCRIPT_LOAD = ["node", NODE_PROJECT / "load.mjs"]
+PYTHON_CALLS = [PYTHON, SCRIPTS / "calls.py"]
+JAVASCRIPT_CALLS = ["node", NODE_PROJECT / "calls.mjs"]
 
 # The packages of the shops, with their release series.
 DJANGO_PACKAGES = {"Django": "5.2", "gunicorn": "27", "psycopg": "3", "psycopg-binary": "3"}
