@@ -56,12 +56,22 @@ assert.deepEqual(
 );
 await assert.rejects(client.getCounter("js/sum"), RangeError);
 
-// Bytes are encoded in chunks, and none is lost at their borders.
-for (const length of [0, 8191, 8192, 8193, 1 << 20]) {
-  const bytes = Uint8Array.from({ length }, (_, index) => index % 251);
-  await client.put("js/chunks", bytes);
-  assert.deepEqual(await client.get("js/chunks"), { bytes });
+// A view writes only its own bytes, and the bytes of a read share their memory with nothing else.
+for (const length of [0, 5, 1 << 20]) {
+  const bytes = Uint8Array.from({ length: length + 2 }, (_, index) => index % 251).subarray(1, -1);
+  await client.put("js/view", bytes);
+  const value = await client.get("js/view");
+  assert.deepEqual([value, value?.bytes?.buffer.byteLength], [{ bytes }, length]);
 }
+
+// Texts and names come back unchanged, whether or not JSON must escape them.
+for (const text of ["", " !#[]~é\u2028\ud7ff", '"', "\\", "\0", "\x1f", "😀", "\uffff"]) {
+  await client.put("js/escaped", text);
+  assert.deepEqual(await client.get("js/escaped"), { text });
+  await assert.rejects(client.update({ [text]: 1 }), { code: "invalid_request", message: /unknown variant/ });
+}
+await assert.rejects(client.update({ "\udfff": 1 }), /name of a property/);
+await assert.rejects(client.query({ read: ["a", "\udfff"] }), /the property 1/);
 
 // A request that is too large and a read of another type have their codes.
 const large = "x".repeat(30_000_000);
@@ -128,6 +138,23 @@ await client.get("js/queue", { fresh: true });
 assert.equal(watches, 8);
 await holder.release();
 await Promise.all(waiters);
+
+// A consumer that changes the values of an event does not change the watch's copy.
+await client.setField("js/map", "field", "text");
+const copy = client.watch({ keys: ["js/bytes", "js/list", "js/map", "js/set", "js/sum"] });
+for await (const event of copy) {
+  if (event.kind !== "changed") break;
+  const [value] = event.values;
+  const original = structuredClone(event.values);
+
+  value.bytes?.fill(7);
+  value.list?.[0].reverse();
+  value.set?.pop();
+  delete value.map?.field;
+  delete value.counter;
+
+  assert.deepEqual(copy.items.get(event.key)?.values, original);
+}
 
 // `close` ends the wait for an event.
 const watch = client.watch({ key: "js/none" });

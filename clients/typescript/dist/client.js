@@ -248,7 +248,12 @@ export class Client {
     /** Returns the fields of a map. */
     async getMap(key, options) {
         const pages = await this.#valuesOfType(key, "map", options);
-        return new Map(pages.flatMap((page) => Object.entries(page)));
+        const fields = new Map();
+        for (const page of pages) {
+            for (const field of Object.keys(page))
+                fields.set(field, page[field]);
+        }
+        return fields;
     }
     /** Adds a text at the end of a list. */
     async push(key, value, options = {}) {

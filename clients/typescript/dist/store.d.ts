@@ -47,6 +47,8 @@ export declare function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOp
 export declare function decodeItem({ key, values, version, ttl_ms }: RawItem): Item;
 export declare function decodePart({ key, value, ttl_ms, expires_ms }: RawPart): Part;
 export declare function decodeValue(value: RawValue): Value;
+/** Returns a value that shares nothing with the original. `structuredClone` costs ten times as much. */
+export declare function copyValue(value: Value): Value;
 /**
  * Returns whether two items of a key are equal. The version does not tell, because it stays the same if a
  * renewal reorders the values, or if a placeholder gives way to the value that it stood for.

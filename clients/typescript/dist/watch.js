@@ -1,7 +1,7 @@
 // Keeps a copy of some keys of the store, from the messages of a subscription.
 import { checkArray, checkText, invalid, isPlainObject } from "./arguments.js";
 import { toJson } from "./json.js";
-import { decodeItem, isSameItem } from "./store.js";
+import { copyValue, decodeItem, isSameItem } from "./store.js";
 import { closable, follow } from "./subscription.js";
 import { now } from "./time.js";
 /**
@@ -91,12 +91,15 @@ class Copy {
             const old = this.items.get(key);
             if (item && old ? isSameItem(item, old) : !item && !old)
                 continue;
-            if (item)
+            if (item) {
                 this.items.set(key, item);
-            else
+                // The event has its own values, so that a consumer who sorts them does not change the copy.
+                events.push({ kind: "changed", ...item, values: item.values.map(copyValue) });
+            }
+            else {
                 this.items.delete(key);
-            // The event has its own values, so that a consumer who sorts them does not change the copy.
-            events.push(item ? { kind: "changed", ...structuredClone(item) } : { kind: "absent", key });
+                events.push({ kind: "absent", key });
+            }
         }
         this.#staged.clear();
         if (this.#isLoading)

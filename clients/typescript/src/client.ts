@@ -366,7 +366,11 @@ export class Client {
   /** Returns the fields of a map. */
   async getMap(key: string, options?: ReadOptions): Promise<Map<string, string>> {
     const pages = await this.#valuesOfType(key, "map", options);
-    return new Map(pages.flatMap((page) => Object.entries(page)));
+    const fields = new Map<string, string>();
+    for (const page of pages) {
+      for (const field of Object.keys(page)) fields.set(field, page[field]);
+    }
+    return fields;
   }
 
   /** Adds a text at the end of a list. */

@@ -109,6 +109,15 @@ export function decodeValue(value: RawValue): Value {
   return value.bytes === undefined ? (value as Value) : { bytes: fromBase64(value.bytes) };
 }
 
+/** Returns a value that shares nothing with the original. `structuredClone` costs ten times as much. */
+export function copyValue(value: Value): Value {
+  if (value.bytes) return { bytes: value.bytes.slice() };
+  if (value.set) return { set: [...value.set] };
+  if (value.map) return { map: { ...value.map } };
+  if (value.list) return { list: value.list.map(([place, text]) => [place, text]) };
+  return { ...value };
+}
+
 /**
  * Returns whether two items of a key are equal. The version does not tell, because it stays the same if a
  * renewal reorders the values, or if a placeholder gives way to the value that it stood for.

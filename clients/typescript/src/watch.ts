@@ -3,7 +3,7 @@
 import { checkArray, checkText, invalid, isPlainObject } from "./arguments.js";
 import { toJson } from "./json.js";
 import type { Session } from "./session.js";
-import { decodeItem, isSameItem, type RawItem } from "./store.js";
+import { copyValue, decodeItem, isSameItem, type RawItem } from "./store.js";
 import { closable, follow, type Message, type Selection } from "./subscription.js";
 import { now } from "./time.js";
 import type { Contact, Item, Watch, WatchEvent, WatchSelection } from "./types.js";
@@ -114,10 +114,14 @@ class Copy {
       const old = this.items.get(key);
       if (item && old ? isSameItem(item, old) : !item && !old) continue;
 
-      if (item) this.items.set(key, item);
-      else this.items.delete(key);
-      // The event has its own values, so that a consumer who sorts them does not change the copy.
-      events.push(item ? { kind: "changed", ...structuredClone(item) } : { kind: "absent", key });
+      if (item) {
+        this.items.set(key, item);
+        // The event has its own values, so that a consumer who sorts them does not change the copy.
+        events.push({ kind: "changed", ...item, values: item.values.map(copyValue) });
+      } else {
+        this.items.delete(key);
+        events.push({ kind: "absent", key });
+      }
     }
     this.#staged.clear();
 
