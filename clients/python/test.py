@@ -87,6 +87,15 @@ with client.lock("python/lock", ttl=600) as lock:
     raises(Declined, lock.put, "python/bytes", "", if_absent=True)
 raises(LockLost, lock.__enter__)
 
+# A caller that changes the values of an event does not change the watch's copy.
+client.insert("python/copied/set", "a")
+client.set_field("python/copied/map", "a", "b")
+client.push("python/copied/list", "a")
+with client.watch(prefix="python/copied/") as copied:
+    while (event := next(copied))["kind"] == "changed":
+        event["values"].pop().clear()
+    assert [len(item.values[0]) for item in copied.items.values()] == [1, 1, 1]
+
 # Another thread can end a watch.
 threading.Thread(target=changes.close).start()
 list(changes)

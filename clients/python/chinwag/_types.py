@@ -218,6 +218,11 @@ def decode_values(values: list[dict[str, Any]]) -> list[Any]:
     ]
 
 
+def copy_values(values: list[Any]) -> list[Any]:
+    """Returns decoded values that a caller can change. The elements of collections are immutable."""
+    return [value.copy() if isinstance(value, (set, dict, list)) else value for value in values]
+
+
 def to_json(data: object) -> bytes:
     return _ENCODER.encode(_encodable(data)).encode()
 
@@ -226,12 +231,13 @@ def _encodable(data: object, field: object = None) -> object:
     if isinstance(data, str):
         return data
 
-    if isinstance(data, Mapping):
+    # The test for `dict` is several times faster than that for `Mapping`.
+    if isinstance(data, (dict, Mapping)):
         fields = {}
         for name, value in data.items():
             if not isinstance(name, str) and type(name) is not int:
                 raise TypeError(f"the names of fields must be `str`, and found {list(data)!r}")
-            fields[name] = _encodable(value, name)
+            fields[name] = value if isinstance(value, str) else _encodable(value, name)
         return fields
 
     if isinstance(data, list | tuple):
@@ -265,7 +271,12 @@ def several(name: str, values: T) -> T:
 
 
 def list_of(name: str, values: Iterable[T], kind: type) -> list[T]:
-    return [checked(f"{name}[{index}]", value, kind) for index, value in enumerate(several(name, values))]
+    elements = list(several(name, values))
+    for index, element in enumerate(elements):
+        # Only a wrong element needs its name, which costs more than the test.
+        if not isinstance(element, kind):
+            checked(f"{name}[{index}]", element, kind)
+    return elements
 
 
 def seconds(name: str, value: float, *, may_be_zero: bool = False) -> float:

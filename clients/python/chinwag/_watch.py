@@ -4,7 +4,6 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Iterator
-from copy import deepcopy
 from time import monotonic
 from types import MappingProxyType
 from typing import Any, Generic, Self, TypeVar, cast
@@ -17,7 +16,7 @@ from ._requests import Cancelled, Requests
 from ._session import Session
 from ._sockets import sockets
 from ._transport import Transport, finish
-from ._types import Changed, ElementsChanged, ElementsEvent, Event, Item, checked, decode_item
+from ._types import Changed, ElementsChanged, ElementsEvent, Event, Item, checked, copy_values, decode_item
 
 E = TypeVar("E")
 
@@ -178,7 +177,7 @@ class ElementsWatch(_Stream[ElementsEvent]):
         event = ElementsChanged(kind="changed", values=page.values, length=length, after=page.next)
         if event != self._previous:
             self._previous = event
-            yield deepcopy(event)
+            yield event | {"values": copy_values(page.values)}
 
 
 class Watch(_Stream[Event]):
@@ -236,7 +235,8 @@ class Watch(_Stream[Event]):
                     yield {"kind": "absent", "key": key}
             elif item != self._items.get(key):
                 self._items[key] = item
-                yield cast(Changed, {"kind": "changed", **deepcopy(vars(item))})
+                values = copy_values(item.values)
+                yield Changed(kind="changed", key=key, values=values, version=item.version, ttl=item.ttl)
 
         if self._is_loading:
             self._is_loading = False

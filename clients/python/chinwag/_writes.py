@@ -109,7 +109,7 @@ def operation(changes: list[Any], conditions: Sequence[Any], context: str, is_ba
 def has_ttl(changes: list[Any]) -> bool:
     for change in changes:
         for fields in change.values():
-            if isinstance(fields, Mapping) and fields.get("ttl_ms") is not None:
+            if isinstance(fields, (dict, Mapping)) and fields.get("ttl_ms") is not None:
                 return True
     return False
 
