@@ -57,16 +57,18 @@ def elements(stage: Stage) -> None:
     length = Forms(call("length", "set"), words("SCARD set"), query(length="set"), words("query length set"))
     pop = Forms(call("pop_from_list", "list"), words("LPOP list"))
 
-    stage.compare("set: test one", contains)
-    stage.compare("set: length", length)
-    stage.compare("map: read one", get_field)
-    stage.compare("list: first 20", page("list", f"LRANGE list 0 {PAGE - 1}", backward=False))
-    stage.compare("list: last 20", page("list", f"LRANGE list -{PAGE} -1", backward=True))
-    # Valkey's sets and hashes have no order, so any page of them has to do.
-    stage.compare("set: last 20", page("set", f"SSCAN set 0 COUNT {PAGE}", backward=True))
-    stage.compare("map: last 20", page("map", f"HSCAN map 0 COUNT {PAGE}", backward=True))
+    stage.compare("set: test one", contains, count=stage.reads)
+    stage.compare("set: length", length, count=stage.reads)
+    stage.compare("map: read one", get_field, count=stage.reads)
     stage.compare(
-        "set: 100 from anywhere", lambda n: Forms(rust=rust("page", n), peer=words("SSCAN set 0 COUNT 100"))
+        "list: first 20", page("list", f"LRANGE list 0 {PAGE - 1}", backward=False), count=stage.reads
+    )
+    stage.compare("list: last 20", page("list", f"LRANGE list -{PAGE} -1", backward=True), count=stage.reads)
+    # Valkey's sets and hashes have no order, so any page of them has to do.
+    stage.compare("set: last 20", page("set", f"SSCAN set 0 COUNT {PAGE}", backward=True), count=stage.reads)
+    stage.compare("map: last 20", page("map", f"HSCAN map 0 COUNT {PAGE}", backward=True), count=stage.reads)
+    stage.compare(
+        "set: page of 100", lambda n: Forms(rust=rust("page", n), peer=words("SSCAN set 0 COUNT 100"))
     )
     stage.compare("set: insert one", insert)
     stage.compare("set: remove one", remove)
@@ -126,7 +128,7 @@ def records(stage: Stage) -> None:
         chosen = random.sample(keys, several)
         return Forms(call("read", chosen), call("pipeline", *(["HGETALL", key] for key in chosen)))
 
-    stage.compare("small maps: read one", read_one)
+    stage.compare("small maps: read one", read_one, count=stage.reads)
     stage.compare("small maps: read 100, each", read_several, count=max(1, stage.calls // 5), each=several)
     for _ in stage.rounds:
         ours, theirs = cost_of_command(stage.ours, "export"), cost_of_dump(stage)

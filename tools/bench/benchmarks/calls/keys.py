@@ -62,10 +62,10 @@ def values(stage: Stage) -> None:
         )
 
     stage.compare("text: put", put_text, count=count, settles=True)
-    stage.compare("text: get", get_text, count=count)
+    stage.compare("text: get", get_text, count=4 * count)
     stage.compare("bytes: put", put_bytes, count=count, settles=True)
     stage.compare("bytes: put", put_file, count=count, settles=True)
-    stage.compare("bytes: get", get_bytes, count=count)
+    stage.compare("bytes: get", get_bytes, count=4 * count)
 
 
 def counters(stage: Stage) -> None:
@@ -82,7 +82,7 @@ def counters(stage: Stage) -> None:
     expiring = Forms(call("add", "n", 1, ttl=600), call("pipeline", ["INCR", "n"], ["EXPIRE", "n", 600]))
 
     stage.compare("counter: add", add)
-    stage.compare("counter: read", read)
+    stage.compare("counter: read", read, count=stage.reads)
     stage.compare(
         "counter: 64 additions at once, each", add, count=320, callers=64, interfaces=["JavaScript"]
     )

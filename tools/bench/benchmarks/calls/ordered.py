@@ -8,7 +8,7 @@ from benchmarks.calls.stage import BATCH_CHANGES_MAX, Forms, Stage, text
 def conditions(stage: Stage) -> None:
     """conditional puts and fresh reads of values with this length"""
     value = text(stage.size)
-    count = max(1, stage.calls // 2 if stage.size < 1000 else stage.calls // 10)
+    count = max(1, stage.calls // 4 if stage.size < 1000 else stage.calls // 10)
 
     def create(n: int) -> Forms:
         http = call("PUT", f"/v1/kv/k{n}", value, **{"If-None-Match": "*"})
@@ -24,7 +24,7 @@ def conditions(stage: Stage) -> None:
 
 
 def transactions(stage: Stage) -> None:
-    """an idle cluster, and batches with a condition for each key"""
+    """an idle cluster, a free lock, and batches with a condition for each key"""
 
     def create_all(n: int) -> Forms:
         values = {f"k{n}/{index}": "x" for index in range(BATCH_CHANGES_MAX)}
@@ -33,6 +33,11 @@ def transactions(stage: Stage) -> None:
         return Forms(ours, etcd.put_all(values, if_absent=True))
 
     stage.compare_idle("three idle members")
+    stage.send([etcd.grant(1)])
+    turn = Forms(call("take_turn", "lock"), etcd.take_turn("lock", 1))
+    stage.compare(
+        "free lock: one turn", turn, count=max(1, stage.calls // 5), interfaces=["Python", "JavaScript"]
+    )
     stage.compare("batch with 1,000 conditions, each key", create_all, count=2, each=BATCH_CHANGES_MAX)
 
 

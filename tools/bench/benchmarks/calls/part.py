@@ -31,7 +31,7 @@ GROUPS = {
         Group(keys.counters, [1000, 10_000]),
         Group(keys.batches, [100, 1000]),
         Group(keys.bursts, [500, 5000]),
-        Group(keys.prefixes, [10_000, 100_000], Etcd),
+        Group(keys.prefixes, [5000, 50_000], Etcd),
         Group(keys.expiry, [5000, 50_000]),
         Group(elements.elements, [10_000, 100_000]),
         Group(elements.collections, [10_000, 100_000]),
@@ -40,12 +40,12 @@ GROUPS = {
         Group(watches.watches, [100, 1000]),
         Group(ordered.conditions, [100, 100_000], Etcd, 3),
         Group(ordered.transactions, [0], Etcd, 3),
-        Group(ordered.locks, [1, 10, 100], Etcd, 3),
+        Group(ordered.locks, [10, 100], Etcd, 3),
         Group(ordered.leases, [300, 3000], Etcd, 3),
         Group(transfers.limits, [100, 1000]),
-        Group(transfers.copies, [10_000, 100_000]),
-        Group(transfers.absence, [1000, 10_000], Etcd, 3),
-        Group(transfers.long_absence, [5000, 50_000], Etcd, 3),
+        Group(transfers.copies, [5000, 50_000]),
+        Group(transfers.absence, [500, 5000], Etcd, 3),
+        Group(transfers.long_absence, [2000, 20_000], Etcd, 3),
     ]
 }
 

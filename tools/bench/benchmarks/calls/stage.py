@@ -31,7 +31,7 @@ INTERFACES = ["Python", "asyncio", "JavaScript", "HTTP", "command", "Rust"]
 BATCH_CHANGES_MAX = 1000
 
 # A command starts a process for each call. The load generator starts one for all, which should not dominate.
-COUNT_FACTORS = {"command": 0.1, "Rust": 10}
+COUNT_FACTORS = {"command": 0.05, "Rust": 4}
 # The servers count as idle after this time with little work.
 QUIET_S = 0.04
 
@@ -90,7 +90,9 @@ class Stage:
         self.bench = bench
         self.rounds = range(options.rounds)
         self.calls: int = options.calls
-        self.idle_s: float = options.sample_ms / 1000
+        # Small reads take so little time that their samples need more of them.
+        self.reads = 4 * self.calls
+        self.idle_s: float = options.sample_ms / 2000
         self.samples: dict[Label, Samples] = {}
         self._names = (f"cluster{number}-" for number in itertools.count())
 
@@ -127,9 +129,9 @@ class Stage:
     def warm_up(self) -> None:
         """Makes the thousands of calls that Node.js needs to compile the clients."""
         self.start(0)
-        count, node = 30 * self.calls, "JavaScript"
-        ours = [call("put", f"k{n}", "x") + call("get", f"k{n}") for n in range(count)]
-        theirs = [call("SET", f"k{n}", "x") + call("GET", f"k{n}") for n in range(count)]
+        count, node = 100 * self.calls, "JavaScript"
+        ours = [call("put", f"k{n}", "x") + call("get", f"k{n}") * 2 for n in range(count)]
+        theirs = [call("SET", f"k{n}", "x") + call("GET", f"k{n}") * 2 for n in range(count)]
         self.clients[node].run(self.ours, ours, 25)
         self._valkey_clients[node].run(self.peer, theirs, 25)
         self.stop()
