@@ -1,7 +1,7 @@
 //! Tests expiry at replicas whose clocks no peer can confirm. `leases.rs` has the wrong clocks that a peer
 //! finds.
 
-use chinwag_harness::blocking::SharedCluster;
+use chinwag_harness::blocking::{SharedCluster, first_update};
 use chinwag_model_catalogue::store::{texts, write};
 use chinwag_node::{
     client::ClientError,
@@ -11,7 +11,8 @@ use chinwag_node::{
 };
 use chinwag_proto::{
     Refusal, Sender,
-    causal::{ReplicaId, RequestId, Timestamp},
+    causal::{ReplicaId, RequestId, Timestamp, Update},
+    service::Service,
 };
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use chinwag_simulator::{machine::Node, plan::STORE};
@@ -202,6 +203,41 @@ fn value_of_a_peer_is_not_recent_after_a_heal() {
     site.0.pass(20 * SECOND);
 
     assert_eq!(site.stored("login"), [true; 3]);
+}
+
+#[test]
+fn value_with_the_time_of_another_member_is_not_recent() {
+    let site = Site::new();
+    site.reboot(1, 60_000, false);
+    site.0.isolate(&[0]);
+    site.0.pass(120 * SECOND);
+    site.0.client_of(1, 10 * SECOND).update(write("probe", "", Some(1_000_000))).unwrap();
+    let parts = site.0.value(1).answer(&StoreQuery::Parts(Default::default()));
+    let StoreAnswer::Parts(parts) = parts else { panic!("{parts:?}") };
+    let time_ms = parts.parts[0].expires_ms.unwrap() - 1_000_000;
+
+    let update = first_update(9, Timestamp::zero(3), write("login", "here", Some(40_000)));
+    let period = site.0.host(0).state().durable.period_of(ReplicaId(0));
+    site.0.send_update(0, Update { time_ms, period, ..update });
+    site.0.pass(20 * SECOND);
+
+    assert!(site.stored("login")[0]);
+}
+
+#[test]
+fn refused_read_reaches_a_distant_member_without_a_quorum() {
+    let site = Site::new();
+    site.write("login", 55);
+    site.reboot(60, 0, true);
+    site.0.cluster().switch_off(ReplicaId(1));
+    site.0.set_client_delays([1, 1, 300]);
+    site.0.isolate(&[0]);
+    site.0.pass(10 * SECOND);
+    assert_eq!(site.reads(0, "login"), None);
+
+    let answer = site.0.client(0, 60 * SECOND).query(StoreQuery::Lookup("login".into()));
+
+    assert_eq!(answer.unwrap(), StoreAnswer::Values(Vec::new()));
 }
 
 #[test]

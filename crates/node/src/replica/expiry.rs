@@ -43,6 +43,9 @@ const RECENT_OVERLAP_MS: u64 = 2_000;
 /// How often a sweep searches all recent values while some are overdue, for writes that came even later.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
 
+/// An update whose time is further behind the member's has not merely been retried.
+const RETRY_LAG_MAX_MS: u64 = 30_000;
+
 /// How often a member stores its time. After a crash, its certain time is late by at most this much more than
 /// its downtime.
 const STORE_INTERVAL: Duration = Duration::from_secs(10);
@@ -83,6 +86,8 @@ struct SteadyPeriod {
     since: Duration,
     /// That clock, as of the last sweep.
     clock: TimeOfDay,
+    /// By how much the earliest time that the member trusts is behind that clock.
+    doubt_ms: u64,
     /// The number of applied updates that other members have accepted or ordered.
     foreign_updates: u128,
 }
@@ -216,7 +221,7 @@ impl Expiry {
         let delayed = |ms: u64| ms.saturating_sub(millis(delay));
 
         let cutoff_ms = delayed(time.earliest_ms);
-        let steady_for = self.steady_for(cx, time.latest_ms);
+        let steady_for = self.steady_for(cx, time);
         let is_alone = !self.is_confirmed(cx) || reachable_peers(cx, peers).next().is_none();
         let recent = (is_alone && time.earliest_ms < time.latest_ms).then(|| {
             let written_from_ms = time.latest_ms.saturating_sub(millis(steady_for));
@@ -232,8 +237,8 @@ impl Expiry {
         Some(Sweep { cutoff_ms: Some(cutoff_ms), recent, overdue_ms })
     }
 
-    /// Returns for how long all new values have got their deadlines from the clock that now shows `time_ms`.
-    fn steady_for(&mut self, cx: &HostParts, time_ms: u64) -> Duration {
+    /// Returns for how long all new values have got their deadlines from the clock of the latest time.
+    fn steady_for(&mut self, cx: &HostParts, time: TrustedTime) -> Duration {
         let value_ts = cx.machine.durable().value_ts();
         let foreign_updates = value_ts.weight() - u128::from(value_ts.get(cx.machine.node().id));
 
@@ -242,14 +247,27 @@ impl Expiry {
         let mut since = cx.now;
         if let Some(earlier) = self.steady
             && earlier.foreign_updates == foreign_updates
-            && time_ms <= earlier.clock.at(cx.now) + CLOCK_TOLERANCE_MS
+            && time.latest_ms <= earlier.clock.at(cx.now) + CLOCK_TOLERANCE_MS
         {
             since = earlier.since;
         }
 
-        let clock = TimeOfDay::new(cx.now, time_ms);
-        self.steady = Some(SteadyPeriod { since, clock, foreign_updates });
+        let clock = TimeOfDay::new(cx.now, time.latest_ms);
+        let doubt_ms = time.latest_ms - time.earliest_ms;
+        self.steady = Some(SteadyPeriod { since, clock, doubt_ms, foreign_updates });
         cx.now - since
+    }
+
+    /// Notes the time of a client's update. If the client has it from another member's clock, the update must
+    /// not count as recent, or its values would expire early by the difference.
+    pub fn on_update(&mut self, now: Duration, time_ms: u64) {
+        let Some(steady) = self.steady else { return };
+        let lag_ms = steady.clock.at(now).saturating_sub(time_ms);
+
+        let looks_recent = lag_ms <= millis(now - steady.since);
+        if looks_recent && lag_ms > (steady.doubt_ms / 2).min(RETRY_LAG_MAX_MS) {
+            self.steady = None;
+        }
     }
 
     /// Notes that a removal has left overdue values.

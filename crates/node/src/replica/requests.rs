@@ -118,6 +118,10 @@ impl Host {
         let sender = envelope.header.sender;
         let replica_ts = self.cx.machine.durable().replica_ts();
 
+        if let Message::Update(update) = &message {
+            self.expiry.on_update(now, update.time_ms);
+        }
+
         // The step consumes the message, so first save the parts of gossip that are needed afterwards.
         let mut gossip = None;
         let mut report = None;
@@ -219,8 +223,8 @@ impl Host {
             return None;
         }
 
-        // A backlog of removals soon ends, but a partition does not. With `NoQuorum`, the client looks for a
-        // better connected member, and fails if there is none instead of retrying here until its timeout.
+        // A backlog of removals soon ends, but a partition does not. With `NoQuorum`, the client tries the
+        // other replicas, and then fails instead of retrying here until its timeout.
         Some(if self.is_isolated() { Refusal::NoQuorum } else { Refusal::Overloaded })
     }
 

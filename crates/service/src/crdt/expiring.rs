@@ -290,10 +290,13 @@ impl<K: Key + Datum> Deadlines<K> {
         self.rows.is_empty()
     }
 
-    /// Returns whether one of the selected rows is overdue, or too many rows are overdue to tell.
-    pub fn may_be_overdue(&self, now_ms: u64, is_selected: impl Fn(&K) -> bool) -> bool {
-        let overdue = self.rows.range_keys(..).take_while(|row| row.0 <= now_ms);
-        overdue.enumerate().any(|(count, row)| count == EXPIRY_ROWS_MAX || is_selected(&row.1))
+    /// Returns whether one of the selected rows is overdue, or `None` if many others are.
+    pub fn has_overdue(&self, now_ms: u64, is_selected: impl Fn(&K) -> bool) -> Option<bool> {
+        let mut overdue = self.rows.range_keys(..).take_while(|row| row.0 <= now_ms);
+        if overdue.by_ref().take(EXPIRY_ROWS_MAX).any(|row| is_selected(&row.1)) {
+            return Some(true);
+        }
+        overdue.next().is_none().then_some(false)
     }
 
     /// Returns the keys of the selected rows that have been overdue longest, up to the limits of one

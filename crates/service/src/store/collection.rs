@@ -26,8 +26,8 @@ use std::{
     ops::{Bound, RangeInclusive},
 };
 
-/// The most rows that [`Collection::has_overdue`] reads, so that a query for a part of a large collection
-/// does not cost as much as the whole.
+/// Beyond this many rows, [`Collection::has_overdue`] first tries the index of deadlines, so that a query for
+/// a part of a large collection need not read the whole.
 const SEARCHED_ROWS_MAX: u64 = 200;
 
 /// All rows of one kind, such as the elements of all sets. A row is addressed by its key in the store and a
@@ -208,8 +208,8 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         self.deadlines.overdue(recent, is_recent)
     }
 
-    /// Returns whether a visible row of a key has an overdue value. For a large collection, it can also
-    /// return `true` if many other rows are overdue.
+    /// Returns whether a visible row of a key has an overdue value. For a large collection, a hidden row can
+    /// count too.
     pub fn has_overdue(
         &self,
         key: &str,
@@ -220,9 +220,12 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         if stats.expiring_rows == 0 {
             return false;
         }
-        if stats.rows > SEARCHED_ROWS_MAX {
-            return self.deadlines.may_be_overdue(now_ms, |(of_key, _)| of_key == key);
+        if stats.rows > SEARCHED_ROWS_MAX
+            && let Some(found) = self.deadlines.has_overdue(now_ms, |(of_key, _)| of_key == key)
+        {
+            return found;
         }
+
         let mut rows = self.rows(key, stats, Bound::Included(N::least()), hidden);
         rows.any(|(_, row)| row.is_overdue(now_ms))
     }

@@ -26,6 +26,9 @@ use std::{
 };
 use tracing::debug;
 
+/// How long a replica on another continent can take to open a connection and answer a query.
+const DISTANT_ANSWER_MAX: Duration = Duration::from_millis(1_500);
+
 /// The interval between retries doubles until it reaches this multiple of the first interval.
 const BACKOFF_FACTOR_MAX: u32 = 16;
 
@@ -63,6 +66,8 @@ pub(super) struct Attempts {
     /// Whether the request or its reply is so large that the response time says nothing about the replica.
     is_large: bool,
     first_sent_at: Duration,
+    /// When the last replica to get the request got its first copy.
+    spread_at: Duration,
     /// When the current round ends. `None` between two rounds.
     retry_at: Option<Duration>,
     /// The allowance for network latency that `retry_at` already includes.
@@ -110,6 +115,7 @@ impl Attempts {
             is_abandoned: false,
             is_large: false,
             first_sent_at: now,
+            spread_at: now,
             retry_at: None,
             allowance: Duration::ZERO,
             dependency_check_at,
@@ -131,6 +137,9 @@ impl Attempts {
         self.quorum_awaited_until = None;
         self.addresses.insert(address);
         self.round.push(replica);
+        if !self.sent.contains_key(&replica) {
+            self.spread_at = now;
+        }
 
         let copies = self.sent.entry(replica).or_default();
         copies.last_sent_at = now;
@@ -485,6 +494,12 @@ impl Attempts {
             Refusal::Encoding | Refusal::NotPermitted | Refusal::KeyReused => true,
             // These describe the state of one replica, so another one may still serve the request.
             Refusal::DependencyFailed | Refusal::Damaged => all_refuse,
+            // The query reads an overdue value, which any other replica may have removed. But the partition
+            // can last, so wait only until each has had its chance.
+            Refusal::NoQuorum if self.period.is_none() => {
+                directory.in_use().all(|replica| self.sent.contains_key(&replica))
+                    && now >= self.spread_at + DISTANT_ANSWER_MAX
+            }
             // Wait for outstanding copies, because the update can be renewed if they are refused too. But
             // stop once most members have refused, so that a dead member cannot keep the session waiting.
             Refusal::OutsideWindow { .. } if self.has_expired() => {

@@ -680,13 +680,15 @@ impl Dispatcher {
         reason: Refusal,
     ) {
         let has_no_owner = self.has_no_owner(id.serial.number);
+        // A query is refused only for an overdue value, and a replica without a quorum may have removed that.
+        let needs_quorum = reason == Refusal::NoQuorum && !self.is_query(id.serial.number);
         let Some(attempts) = self.attempts_mut(id) else { return };
         debug!(%id, peer = cx.replicas.address(replica).map(display), ?reason, "a replica refused a request");
         attempts.on_refusal(replica, reason);
 
         // A refusal by the service earns no penalty, because all replicas run the same service. Neither does
         // a missing quorum, because during a partition this replica may be the only one that we can reach.
-        if !reason.is_from_service() && reason != Refusal::NoQuorum {
+        if !reason.is_from_service() && !needs_quorum {
             cx.replicas.penalise(replica);
         }
 
@@ -697,7 +699,7 @@ impl Dispatcher {
             self.stop_retrying(cx, id);
         } else if reason == Refusal::Invalid || attempts.awaits_other_copies() {
             attempts.await_other_copies(cx.now + copies_awaited_for(cx));
-        } else if reason == Refusal::NoQuorum && !attempts.may_be_recorded() {
+        } else if needs_quorum && !attempts.may_be_recorded() {
             // So far the update is certain to have no effect. A copy to a silent member would spoil that.
             attempts.await_quorum(cx.search_quorum());
         } else if may_retry_immediately(cx, attempts) {
