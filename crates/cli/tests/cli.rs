@@ -275,11 +275,30 @@ fn query_and_watch_say_that_more_follow() {
     let _watch = Process::spawn(watch.stderr(fs::File::create(&log).unwrap()));
 
     assert_eq!((keys.trim(), &page["next"], after_all.trim()), ("a", &json!("a"), ""));
-    assert!(after_keys.contains(r#"--after "a""#), "{after_keys}");
-    assert!(after_elements.contains(r#"--after "set:x""#), "{after_elements}");
+    assert!(after_keys.contains("--after 'a'"), "{after_keys}");
+    assert!(after_elements.contains("--after 'set:x'"), "{after_elements}");
     wait_until("the watch has said that more follow", || {
         fs::read_to_string(&log).unwrap().contains("more elements follow")
     });
+}
+
+#[test]
+fn shell_reads_the_printed_cursor_unchanged() {
+    let one = One::serving::<Store>();
+    let names = ["a $HOME `b` \"c\" \\", "b'\t\u{1b}\"ü", "हिंदी"];
+    for name in names.iter().chain(&["\u{10ffff}"]) {
+        one.says(&["update", "insert", "s", name]);
+    }
+
+    for (limit, name) in ["1", "2", "3"].into_iter().zip(names) {
+        let (_, _, hint) = one.says(&["query", "elements", "s", "--limit", limit]);
+        let word = hint.trim_end().split_once("--after ").unwrap().1;
+        let shell =
+            std::process::Command::new("bash").args(["-c", &format!("printf %s {word}")]).output();
+
+        assert_eq!(String::from_utf8(shell.unwrap().stdout).unwrap(), format!("set:{name}"));
+        assert!(!word.contains(char::is_control), "{word:?}");
+    }
 }
 
 #[test]

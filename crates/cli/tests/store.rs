@@ -277,6 +277,8 @@ fn repeated_import_equals_the_export() {
         r#"{"key":"a","values":[{"text":"a\u2028"},{"bytes":"AP8="}],"continued":true}"#,
         r#"{"key":"c","values":[{"counter":"-10000000000000000000000"}]}"#,
         r#"{"key":"l","values":[{"map":{"f":"1"}},{"list":["z","a","z"]}]}"#,
+        r#"{"key":"m","values":[{"map":{"e":"0","f":"beneath"}}]}"#,
+        r#"{"key":"m","values":[{"map":{"f":"shown"}}],"ttl_ms":"3600000","continued":true}"#,
         r#"{"key":"s","values":[{"set":["p","q"]}]}"#,
         r#"{"key":"s","values":[{"set":["r","s"]}],"ttl_ms":"3600000","continued":true}"#,
         r#"{"key":"t","values":[{"counter":"5"}]}"#,
@@ -290,7 +292,7 @@ fn repeated_import_equals_the_export() {
     let repeated = import(&cluster, &lines);
 
     assert!(code == Some(2) && reason.contains("line 4: unknown variant `mop`"), "{reason}");
-    assert_eq!([before, text(&repeated)], ["a\nc\ns", "imported 5 keys"]);
+    assert_eq!([before, text(&repeated)], ["a\nc\ns", "imported 6 keys"]);
     let without_deadline = |line: &str| match line.split_once(r#","expires_ms":""#) {
         Some((before, after)) => [before, after.split_once('"').unwrap().1].concat(),
         None => line.to_owned(),

@@ -76,7 +76,8 @@ fn on_machines(address: &str, suffix: &str) -> String {
 /// Returns the steps for `packaging/kubernetes.yaml`, in which an address begins with the name of its pod.
 ///
 /// `each` continues after an error, because a pod with an empty volume keeps exiting and runs no command. A
-/// pod that was only slow would then serve while its directory is moved, so `none_serves` looks for one.
+/// pod that was only slow would then serve while its directory is moved, so `none_serves` looks for one. It
+/// tells a timeout from a failure by the status of `read`, which is then above 128.
 ///
 /// `kubectl exec` has no timeout, and hangs if the pod's node dies meanwhile. The program `timeout` would
 /// bypass an alias or function with which the operator selects the namespace, so `read -t` limits the wait.
@@ -92,7 +93,7 @@ fn in_kubernetes(address: &str, suffix: &str) -> String {
     pods=$(kubectl get pods -l app=chinwag -o name); volume=/var/lib/chinwag
     exec_within() {{
       read -t $1 < <(kubectl exec \"${{@:2}}\" >&2 && echo) ||
-        {{ echo \"failed or timed out: ${{*:2}}\"; false; }}
+        {{ code=$?; echo \"failed or timed out: ${{*:2}}\"; return $code; }}
     }}
     each() {{ for pod in $pods; do exec_within 60 $pod -- \"$@\"; done; true; }}
     await_new_pods() {{
@@ -106,8 +107,8 @@ fn in_kubernetes(address: &str, suffix: &str) -> String {
     }}
     none_serves() {{
       for pod in $pods; do
-        ! exec_within 60 $pod -- test ! -e $volume/paused &>/dev/null ||
-          {{ echo \"$pod is not paused\"; return 1; }}
+        exec_within 60 $pod -- test ! -e $volume/paused &>/dev/null
+        (($? == 1)) || {{ echo \"$pod is not paused, or does not answer\"; return 1; }}
       done
     }}
     each touch $volume/paused && kubectl delete --wait=false $pods && await_new_pods && none_serves &&
@@ -165,7 +166,7 @@ mod tests {
     fn no_directory_is_moved_while_a_pod_serves() {
         let calls = run_steps("Running", "unpaused");
 
-        assert_eq!(calls.lines().last(), Some("a is not paused"), "{calls}");
+        assert_eq!(calls.lines().last(), Some("a is not paused, or does not answer"), "{calls}");
     }
 
     #[test]

@@ -491,10 +491,19 @@ fn print_answer(
             && !as_json
             && let Some(after) = after
         {
-            eprintln!("{}: more follow the limit: continue with --after {after:?}", program_name());
+            let after = shell_word(&after);
+            eprintln!("{}: more follow the limit: continue with --after {after}", program_name());
         }
     }
     Ok(())
+}
+
+/// Quotes a text so that a shell passes it on unchanged, and a terminal gets no control character.
+fn shell_word(text: &str) -> String {
+    if !text.contains(|c: char| c.is_control() || c == '\'') {
+        return format!("'{text}'");
+    }
+    format!("$'{}'", text.as_bytes().escape_ascii())
 }
 
 /// Returns the cursor for the next page, if the answer is a page of the store's elements and more follow.
@@ -519,6 +528,7 @@ fn print_changes(
     let is_prefix =
         service.table.is::<Store>() && matches!(query.get::<Store>(), StoreQuery::Changes(_));
     let (mut has_begun, mut is_interrupted, mut is_loading) = (false, false, false);
+    let mut has_told_of_more = false;
     while !stop.load(Ordering::Relaxed) && !output::has_ended() {
         let notification = match client.next_notification(STOP_POLL) {
             Ok(Some(notification)) => notification,
@@ -567,10 +577,9 @@ fn print_changes(
         if !(is_prefix && (service.is_empty)(answer)) {
             println!("{}", (service.render)(answer));
         }
-        if let Some(after) = next_element(answer) {
+        if next_element(answer).is_some() && !std::mem::replace(&mut has_told_of_more, true) {
             eprintln!(
-                "{}: a watch shows only one page, and more elements follow {after:?}. `query elements KEY` \
-                 prints all",
+                "{}: a watch shows only one page, and more elements follow. `query elements KEY` prints all",
                 program_name()
             );
         }

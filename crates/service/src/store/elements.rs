@@ -59,13 +59,14 @@ pub(super) enum ElementCursor {
 
 impl Cursor {
     /// Returns a cursor for paging through a counter instead of elements. The first part is the sum of the
-    /// additions that never expire, and each addition with a time to live follows separately.
+    /// additions that never expire, and each addition with a time to live follows separately. These pages
+    /// always go forward.
     pub fn before_counter() -> Self {
         Self(ElementCursor::Counter(AdditionName::least()))
     }
 
     /// Returns a cursor for paging through a key's concurrent texts and bytes instead of its elements. As
-    /// text, it is `value:`.
+    /// text, it is `value:`. These pages always go forward.
     pub fn before_values() -> Self {
         Self(ElementCursor::Value(None))
     }
@@ -78,6 +79,8 @@ pub(super) struct Element {
     pub ttl_ms: Option<u64>,
     /// The time at which it expires, in milliseconds since 1970.
     pub deadline_ms: Option<u64>,
+    /// The concurrent writes of a field that show once this one has expired. The last of them shows first.
+    pub beneath: Vec<Element>,
 }
 
 impl ElementPage {
@@ -148,9 +151,11 @@ impl Store {
         });
         let map = maps.rows_after(key, &stats.map, in_map, direction, hidden(ValueKind::Map));
         let map = map.filter_map(|(field, row)| {
-            Element::from_row(ElementCursor::Map(field.clone()), &row, |text| {
-                StoreValue::Map([(field, text)].into())
-            })
+            let beneath = Element::beneath(&field, &row);
+            let cursor = ElementCursor::Map(field.clone());
+            let latest =
+                Element::from_row(cursor, &row, |text| StoreValue::Map([(field, text)].into()))?;
+            Some(Element { beneath, ..latest })
         });
         let list = lists.rows_after(key, &stats.list, in_list, direction, hidden(ValueKind::List));
         let list = list.filter_map(|(place, row)| {
@@ -195,6 +200,7 @@ impl Store {
                 value,
                 ttl_ms: None,
                 deadline_ms: None,
+                beneath: Vec::new(),
             }
         });
 
@@ -229,6 +235,7 @@ impl KeyRow {
                 value: timed.value.clone().into(),
                 ttl_ms: timed.ttl_ms,
                 deadline_ms,
+                beneath: Vec::new(),
             }
         })
     }
@@ -247,7 +254,31 @@ impl Element {
             value: convert(value),
             ttl_ms,
             deadline_ms: row.value_deadlines().last().flatten(),
+            beneath: Vec::new(),
         })
+    }
+
+    /// Returns the earlier writes of a field that outlive all later ones.
+    fn beneath(field: &str, row: &Register<Timed<String>>) -> Vec<Self> {
+        let mut beneath: Vec<Self> = Vec::new();
+        let mut writes = row.values().zip(row.value_deadlines()).peekable();
+
+        while let Some((timed, deadline_ms)) = writes.next() {
+            // A write that this one outlives never shows.
+            let end_ms = deadline_ms.unwrap_or(u64::MAX);
+            beneath.retain(|earlier| earlier.deadline_ms.unwrap_or(u64::MAX) > end_ms);
+
+            if writes.peek().is_some() {
+                beneath.push(Self {
+                    cursor: ElementCursor::Map(field.into()),
+                    value: StoreValue::Map([(field.into(), timed.value.clone())].into()),
+                    ttl_ms: timed.ttl_ms,
+                    deadline_ms,
+                    beneath: Vec::new(),
+                });
+            }
+        }
+        beneath
     }
 
     /// Returns the bytes that it takes in a page.

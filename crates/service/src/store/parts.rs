@@ -37,7 +37,8 @@ pub struct Parts {
 }
 
 /// A text, bytes, an addition to a counter, or adjacent elements that expire together. The queue of a lock
-/// has no parts.
+/// has no parts. If a field has concurrent writes, each one that will show has a part, and the latest is
+/// last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Part {
     /// The key.
@@ -180,15 +181,20 @@ impl<'a> KeyParts<'a> {
             }
 
             self.values_left -= u64::from(is_value);
-            self.bytes += element.bytes() + LENGTHS_BYTES;
-            let Element { cursor, value, ttl_ms, deadline_ms: expires_ms } = element;
-            last = Some(Cursor(cursor));
-            self.push(value, expires_ms.and(ttl_ms), expires_ms);
+            last = Some(Cursor(self.push(element)));
         }
         None
     }
 
-    fn push(&mut self, value: StoreValue, ttl_ms: Option<u64>, expires_ms: Option<u64>) {
+    /// Adds an element, after those beneath it. Returns its cursor.
+    fn push(&mut self, element: Element) -> ElementCursor {
+        self.bytes += element.bytes() + LENGTHS_BYTES;
+        let Element { cursor, value, ttl_ms, deadline_ms: expires_ms, beneath } = element;
+        let ttl_ms = expires_ms.and(ttl_ms);
+        for earlier in beneath {
+            self.push(earlier);
+        }
+
         let rest = match self.parts.last_mut() {
             Some(last) if (last.ttl_ms, last.expires_ms) == (ttl_ms, expires_ms) => {
                 last.value.extend(value)
@@ -199,5 +205,6 @@ impl<'a> KeyParts<'a> {
             self.bytes += self.key.len() + PART_BYTES;
             self.parts.push(Part { key: self.key.into(), value, ttl_ms, expires_ms });
         }
+        cursor
     }
 }

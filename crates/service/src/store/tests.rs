@@ -409,21 +409,21 @@ fn parts_divide_only_a_key_that_fills_a_page() {
 }
 
 #[test]
-fn field_expires_with_the_write_that_it_shows() {
+fn field_has_a_part_for_each_write_that_will_show() {
     let mut store = Store::default();
-    for (number, ttl_ms) in [(1, None), (2, Some(5))] {
+    for (number, ttl_ms) in [(1, Some(900)), (2, None), (3, Some(50)), (4, Some(300)), (5, Some(5))]
+    {
         let op = StoreOp::SetField { key: key(), field: key(), value: name(number), ttl_ms };
         with_update(number, 0, &op, |update| {
             store.apply(AppliedUpdate { time_ms: 100 * number, ..update })
         });
     }
 
-    let [part] = &all_parts(&store).concat()[..] else { panic!() };
+    let parts = all_parts(&store).concat();
 
-    assert_eq!(
-        (&part.value, part.expires_ms),
-        (&StoreValue::Map([(key(), name(2))].into()), Some(205))
-    );
+    let found: Vec<_> = parts.into_iter().map(|part| (part.value, part.expires_ms)).collect();
+    let field = |number| StoreValue::Map([(key(), name(number))].into());
+    assert_eq!(found, [(field(2), None), (field(4), Some(700)), (field(5), Some(505))]);
 }
 
 #[test]
@@ -717,14 +717,16 @@ fn search_for_overdue_elements_reads_few_rows() {
         StoreOp::Insert { key, element: name(number), ttl_ms: Some(ttl_ms) }
     }));
 
-    for (key, now_ms, may_read) in
-        [("key", 100, false), ("key", 1_000, true), ("other", 0, false), ("other", 1, true)]
-    {
-        disk.reads.store(0, Relaxed);
+    let reads_overdue =
+        |key: &str, now_ms| store.reads_overdue(&StoreQuery::Length(key.into()), now_ms);
 
-        assert_eq!(store.reads_overdue(&StoreQuery::Length(key.into()), now_ms), may_read);
-        assert!(disk.reads.load(Relaxed) < 300, "{:?}", disk.reads);
-    }
+    let among_few =
+        [("key", 100), ("other", 0), ("other", 1)].map(|(key, ms)| reads_overdue(key, ms));
+    let reads = disk.reads.load(Relaxed);
+    let among_many = [999, 1_000].map(|now_ms| reads_overdue("key", now_ms));
+
+    assert_eq!((among_few, among_many), ([false, false, true], [false, true]));
+    assert!(reads < 200, "{reads}");
 }
 
 #[test]

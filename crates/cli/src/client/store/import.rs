@@ -60,6 +60,7 @@ pub fn import(
         bytes_max,
         replaces: true,
         last: None,
+        last_field: None,
         is_key_begun: false,
         counts: Counts::default(),
         freeze_time,
@@ -237,6 +238,8 @@ struct Batch<'a> {
     replaces: bool,
     /// The key and the kind of the last value.
     last: Option<(String, Discriminant<Value>)>,
+    /// The last field of that value, if it is a map.
+    last_field: Option<String>,
     /// Whether a value of the present key has been written. Until then, all have expired.
     is_key_begun: bool,
     counts: Counts,
@@ -261,7 +264,11 @@ impl Batch<'_> {
 
             // The changes of one update replace each other, unless they add to the same collection.
             let is_first = !mem::replace(&mut self.is_key_begun, true);
-            let adds_to_last = !is_first && !value.is_whole() && self.last.as_ref() == Some(&kind);
+            let repeats_field = self.repeats_field(value);
+            let adds_to_last = !is_first
+                && !value.is_whole()
+                && !repeats_field
+                && self.last.as_ref() == Some(&kind);
             self.last = Some(kind);
             if !adds_to_last {
                 if !is_first || !self.replaces {
@@ -280,6 +287,16 @@ impl Batch<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns whether a value begins with the field at which the last one has ended. An export lists the
+    /// concurrent writes of a field in that way.
+    fn repeats_field(&mut self, value: &Value) -> bool {
+        let earlier = self.last_field.take();
+        let Value::Map(map) = value else { return false };
+
+        self.last_field = map.keys().next_back().cloned();
+        earlier.is_some() && earlier.as_ref() == map.keys().next()
     }
 
     fn add(&mut self, change: StoreOp, expiry: Option<Expiry>) -> Result<(), ClientError> {
