@@ -58,13 +58,11 @@ pub fn parse_data<P: Part>(
 pub fn tree_bytes(text: &[u8]) -> usize {
     // Count in units of one `Value`. An object or an array allocates room for several of them.
     let mut values = 0;
-    let mut is_in_string = false;
-    let mut bytes = text.iter();
-    while let Some(byte) = bytes.next() {
+    let mut rest = text;
+    while let [byte, after @ ..] = rest {
+        rest = after;
         match byte {
-            b'"' => is_in_string = !is_in_string,
-            b'\\' => _ = bytes.next(),
-            _ if is_in_string => {}
+            b'"' => rest = after_string(rest),
             b'{' => values += 20,
             b'[' => values += 4,
             b',' => values += 1,
@@ -73,6 +71,17 @@ pub fn tree_bytes(text: &[u8]) -> usize {
     }
 
     values * size_of::<Value>()
+}
+
+/// Skips the rest of a string, with its closing quote.
+fn after_string(mut text: &[u8]) -> &[u8] {
+    while let Some(at) = memchr::memchr2(b'"', b'\\', text) {
+        if text[at] == b'"' {
+            return &text[at + 1..];
+        }
+        text = text.get(at + 2..).unwrap_or_default();
+    }
+    &[]
 }
 
 fn convert<T: DeserializeOwned>(value: Value) -> Result<T, String> {

@@ -44,6 +44,19 @@ pub(super) struct Collection<N: Name, T: Clone> {
     deadlines: Deadlines<RowKey<N>>,
 }
 
+/// A row of a key, with its name.
+pub(super) type NamedRow<'a, N, T> = (N, Cow<'a, Register<Timed<T>>>);
+
+/// Reads the rows of ascending keys in one scan, because a seek on disk costs as much as dozens of rows. It
+/// does not hide deleted rows, so the store must have no tombstones.
+pub(super) struct Reader<'a, N: Name, T: Clone> {
+    collection: &'a Collection<N, T>,
+    /// `None` until a key has rows.
+    scan: Option<Box<dyn Iterator<Item = StoredRow<'a, N, T>> + 'a>>,
+}
+
+type StoredRow<'a, N, T> = (Cow<'a, RowKey<N>>, Cow<'a, Register<Timed<T>>>);
+
 /// Serializes the visible rows of one key while it reads them, without collecting them in memory.
 struct VisibleRows<'a, N: Name, T: Clone> {
     collection: &'a Collection<N, T>,
@@ -114,7 +127,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         after: Option<&N>,
         direction: Direction,
         hidden: Vec<&'a Timestamp>,
-    ) -> impl Iterator<Item = (N, Cow<'a, Register<Timed<T>>>)> + use<'a, N, T> {
+    ) -> impl Iterator<Item = NamedRow<'a, N, T>> + use<'a, N, T> {
         let (mut start, mut end) = key_range(key, Bound::Included(N::least()));
         if let Some(name) = after {
             let bound = Bound::Excluded((key.to_owned(), name.clone()));
@@ -133,7 +146,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         stats: &CollectionStats,
         start: Bound<N>,
         hidden: Vec<&'a Timestamp>,
-    ) -> impl Iterator<Item = (N, Cow<'a, Register<Timed<T>>>)> + use<'a, N, T> {
+    ) -> impl Iterator<Item = NamedRow<'a, N, T>> + use<'a, N, T> {
         self.scan(key_range(key, start), stats, Direction::Forward, hidden)
     }
 
@@ -144,7 +157,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         stats: &CollectionStats,
         direction: Direction,
         hidden: Vec<&'a Timestamp>,
-    ) -> impl Iterator<Item = (N, Cow<'a, Register<Timed<T>>>)> + use<'a, N, T> {
+    ) -> impl Iterator<Item = NamedRow<'a, N, T>> + use<'a, N, T> {
         let rows = (stats.rows > 0).then(|| {
             let tombstones = hidden.clone();
             let deleted = move |(key, _): &(String, N)| {
@@ -352,6 +365,29 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         if row.is_empty() {
             self.table.remove(&key);
         }
+    }
+}
+
+impl<'a, N: Name, T: Measured<N>> Reader<'a, N, T> {
+    pub fn new(collection: &'a Collection<N, T>) -> Self {
+        Self { collection, scan: None }
+    }
+
+    /// Returns all rows of a key. The caller must have read all rows of the keys since its first call.
+    pub fn rows(
+        &mut self,
+        key: &str,
+        stats: &CollectionStats,
+    ) -> impl Iterator<Item = NamedRow<'a, N, T>> {
+        if stats.rows > 0 && self.scan.is_none() {
+            let start = (key.to_owned(), N::least());
+            self.scan = Some(Box::new(self.collection.table.rows.range(start..)));
+        }
+
+        self.scan.iter_mut().flatten().take(stats.rows as usize).map(move |(row_key, row)| {
+            assert_eq!(row_key.0, key, "the statistics of a key do not match its rows");
+            (row_key.1.clone(), row)
+        })
     }
 }
 

@@ -3,7 +3,7 @@
 
 use super::{
     Collections, Direction, KeyRow, KeyStats, PAGE_BYTES, Store, StoreValue, ValueKind,
-    collection::Name,
+    collection::{Name, NamedRow},
     counters::{AdditionName, LAST_ID},
     requests::PLACE_BYTES,
 };
@@ -143,29 +143,14 @@ impl Store {
         };
 
         let set = sets.rows_after(key, &stats.set, in_set, direction, hidden(ValueKind::Set));
-        let set = set.filter_map(|(element, row)| {
-            let cursor = ElementCursor::Set(element.clone());
-            let latest = Element::from_row(cursor, &row, |()| StoreValue::Set(vec![element]))?;
-            // An element of a set lasts as long as any of its concurrent insertions.
-            Some(Element { deadline_ms: row.last_deadline_ms(), ..latest })
-        });
         let map = maps.rows_after(key, &stats.map, in_map, direction, hidden(ValueKind::Map));
-        let map = map.filter_map(|(field, row)| {
-            let beneath = Element::beneath(&field, &row);
-            let cursor = ElementCursor::Map(field.clone());
-            let latest =
-                Element::from_row(cursor, &row, |text| StoreValue::Map([(field, text)].into()))?;
-            Some(Element { beneath, ..latest })
-        });
         let list = lists.rows_after(key, &stats.list, in_list, direction, hidden(ValueKind::List));
-        let list = list.filter_map(|(place, row)| {
-            Element::from_row(ElementCursor::List(place.clone()), &row, |text| {
-                StoreValue::List(vec![(place, text)])
-            })
-        });
 
-        let mut kinds: Vec<Box<dyn Iterator<Item = Element>>> =
-            vec![Box::new(set), Box::new(map), Box::new(list)];
+        let mut kinds: Vec<Box<dyn Iterator<Item = Element>>> = vec![
+            Box::new(set.filter_map(Element::in_set)),
+            Box::new(map.filter_map(Element::in_map)),
+            Box::new(list.filter_map(Element::in_list)),
+        ];
         match direction {
             Direction::Forward => drop(kinds.drain(..own_kind.unwrap_or(0))),
             Direction::Backward => {
@@ -242,6 +227,26 @@ impl KeyRow {
 }
 
 impl Element {
+    pub fn in_set((element, row): NamedRow<'_, String, ()>) -> Option<Self> {
+        let cursor = ElementCursor::Set(element.clone());
+        let latest = Self::from_row(cursor, &row, |()| StoreValue::Set(vec![element]))?;
+
+        // An element of a set lasts as long as any of its concurrent insertions.
+        Some(Self { deadline_ms: row.last_deadline_ms(), ..latest })
+    }
+
+    pub fn in_map((field, row): NamedRow<'_, String, String>) -> Option<Self> {
+        let beneath = Self::beneath(&field, &row);
+        let cursor = ElementCursor::Map(field.clone());
+        let latest = Self::from_row(cursor, &row, |text| StoreValue::Map([(field, text)].into()))?;
+        Some(Self { beneath, ..latest })
+    }
+
+    pub fn in_list((place, row): NamedRow<'_, Place, String>) -> Option<Self> {
+        let cursor = ElementCursor::List(place.clone());
+        Self::from_row(cursor, &row, |text| StoreValue::List(vec![(place, text)]))
+    }
+
     /// Returns the latest value of a row.
     fn from_row<T: Datum>(
         cursor: ElementCursor,

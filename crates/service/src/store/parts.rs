@@ -2,14 +2,15 @@
 //! needs no further query for a large key, or for one whose elements expire.
 
 use super::{
-    Cursor, Direction, KeyRow, PAGE_BYTES, Page, Store, StoreValue,
-    collection::Name,
+    Collections, Cursor, Direction, KeyRow, KeyStats, PAGE_BYTES, Page, Store, StoreValue,
+    collection::{Name, Reader},
     counters::AdditionName,
     elements::{Element, ElementCursor},
     locks::PLACES_FROM_MS,
 };
+use crate::crdt::Place;
 use serde::{Deserialize, Serialize};
-use std::ops::Bound;
+use std::{iter, ops::Bound};
 
 /// The bytes that a [`Part`] takes in an answer beside its key and its value, at most.
 const PART_BYTES: usize = 32;
@@ -68,12 +69,13 @@ impl Store {
         let mut parts = Vec::new();
         let mut bytes = 0;
         let mut last_key = None;
+        let mut readers = Readers::new(&self.collections);
 
         for (key, key_row) in self.visible_rows(page.keys(), Direction::Forward) {
             let after = page.after.as_ref().filter(|after| after.key == key);
             let mut own = KeyParts::new(&key, &key_row, after);
-            let rest = own
-                .fill(self.elements_after(&key, &key_row, after), PAGE_BYTES.saturating_sub(bytes));
+            let elements = self.elements_after(&key, &key_row, after, &mut readers);
+            let rest = own.fill(elements, PAGE_BYTES.saturating_sub(bytes));
 
             // A key that does not fit begins the next page, so that a small one is never divided.
             if (rest.is_some() || bytes >= PAGE_BYTES)
@@ -100,10 +102,11 @@ impl Store {
     /// bytes.
     fn elements_after<'a>(
         &'a self,
-        key: &str,
+        key: &'a str,
         key_row: &'a KeyRow,
         after: Option<&PartCursor>,
-    ) -> impl Iterator<Item = Element> + use<'a> {
+        readers: &'a mut Readers<'_>,
+    ) -> impl Iterator<Item = Element> {
         let cursor = after.and_then(|after| after.element.as_ref()).map(|cursor| &cursor.0);
         let (addition, element, rank) = match cursor {
             None => (Some(AdditionName::least()), None, None),
@@ -116,12 +119,19 @@ impl Store {
 
         let stats = key_row.stats.as_deref();
         let additions = stats.zip(addition).map(|(stats, after)| self.additions(key, stats, after));
-        let elements =
-            stats.map(|stats| self.collection_elements(key, stats, element, Direction::Forward));
+        let elements: Box<dyn Iterator<Item = Element>> = match stats {
+            None => Box::new(iter::empty()),
+            Some(stats) if cursor.is_none() && self.tombstones.is_empty() => {
+                Box::new(readers.elements(key, stats))
+            }
+            Some(stats) => {
+                Box::new(self.collection_elements(key, stats, element, Direction::Forward))
+            }
+        };
         let values = key_row.concurrent_values(rank).filter(|value| {
             matches!(value.cursor, ElementCursor::Value(Some((time_ms, ..))) if time_ms < PLACES_FROM_MS)
         });
-        additions.into_iter().flatten().chain(elements.into_iter().flatten()).chain(values)
+        additions.into_iter().flatten().chain(elements).chain(values)
     }
 }
 
@@ -140,6 +150,26 @@ impl PartPage {
             }
             keys => keys,
         }
+    }
+}
+
+/// Reads the elements of the consecutive keys of a page.
+struct Readers<'a> {
+    sets: Reader<'a, String, ()>,
+    maps: Reader<'a, String, String>,
+    lists: Reader<'a, Place, String>,
+}
+
+impl<'a> Readers<'a> {
+    fn new(Collections { sets, maps, lists, .. }: &'a Collections) -> Self {
+        Self { sets: Reader::new(sets), maps: Reader::new(maps), lists: Reader::new(lists) }
+    }
+
+    fn elements(&mut self, key: &str, stats: &KeyStats) -> impl Iterator<Item = Element> {
+        let set = self.sets.rows(key, &stats.set).filter_map(Element::in_set);
+        let map = self.maps.rows(key, &stats.map).filter_map(Element::in_map);
+        let list = self.lists.rows(key, &stats.list).filter_map(Element::in_list);
+        set.chain(map).chain(list)
     }
 }
 

@@ -239,6 +239,31 @@ fn both_ends_skip_their_own_of_many_removed_ranges() {
     }
 }
 
+/// With these sizes, the removed ranges that a scan skips from its two ends meet, or leave a gap.
+#[test]
+fn scan_finds_rows_that_return_to_removed_ranges() {
+    for count in [1_001, 2_001] {
+        let (mut store, _) = on_disk(&filled(count, insert));
+        for number in (1..=count).filter(|number| number % 50 != 1) {
+            let removal = StoreOp::Remove { key: key(), element: name(number) };
+            with_update(count + number, count, &removal, |update| store.apply(update));
+        }
+        let page = PagedQuery::Elements(ElementPage { key: key(), after: None, limit: None });
+        let mut all = read_in_pages(&store, page.clone().going(Direction::Forward));
+
+        for number in [25, count - 25] {
+            with_update(2 * count + number, 0, &insert(number), |update| store.apply(update));
+            all.push(name(number));
+        }
+
+        all.sort();
+        for direction in DIRECTIONS {
+            assert_eq!(read_in_pages(&store, page.clone().going(direction)), all, "{direction:?}");
+            all.reverse();
+        }
+    }
+}
+
 /// Returns the keys or elements of a query and of the pages that follow it, each as a text.
 fn read_in_pages(store: &Store, query: StoreQuery) -> Vec<String> {
     let mut texts = Vec::new();
@@ -376,6 +401,64 @@ fn backward_page_stays_within_its_prefix() {
     assert_eq!(found, [0, 0, 1, 1]);
 }
 
+#[test]
+fn page_ends_at_its_limit_and_tells_whether_keys_follow() {
+    let store = filled(3, |number| StoreOp::Put { key: name(number), value: key() });
+
+    for query in [StoreQuery::Keys, StoreQuery::Entries, StoreQuery::Scan] {
+        for (limit, expected) in [(2, Some(name(2))), (3, None)] {
+            let query = query(Page { limit: Some(limit), ..Page::default() });
+            let mut answer = store.answer(&query.with_lookahead().unwrap());
+
+            let after = query.end_page(&mut answer);
+
+            assert_eq!((answer, after), (store.answer(&query), expected), "{query:?}");
+        }
+    }
+}
+
+#[test]
+fn page_joins_its_elements_except_backward_fields() {
+    let page = PagedQuery::Elements(ElementPage { key: key(), ..ElementPage::default() });
+
+    let values = [insert, set_field, push].map(|fill| {
+        DIRECTIONS.map(|direction| match filled(3, fill).answer(&page.clone().going(direction)) {
+            StoreAnswer::Elements(elements) => elements.values.len(),
+            other => panic!("{other:?}"),
+        })
+    });
+
+    assert_eq!(values, [[1, 1], [1, 3], [1, 1]]);
+}
+
+#[test]
+fn forward_page_stays_within_its_prefix() {
+    let store = filled(3, |number| StoreOp::Put {
+        key: ["a", "b", "c"][number as usize - 1].into(),
+        value: key(),
+    });
+
+    let page = Page { prefix: "c".into(), after: Some("a".into()), limit: None };
+
+    assert_eq!(read_in_pages(&store, StoreQuery::Keys(page)), ["c"]);
+}
+
+#[test]
+fn elements_come_in_bounded_pages_with_their_times_to_live() {
+    let store = filled(2_000, |number| StoreOp::Insert {
+        key: key(),
+        element: name(number),
+        ttl_ms: Some(number),
+    });
+    let query = StoreQuery::Elements(ElementPage { key: key(), after: None, limit: Some(1_500) });
+
+    let StoreAnswer::Elements(first) = store.answer(&query) else { panic!() };
+
+    assert!((500..1_000).contains(&first.count()), "{}", first.count());
+    assert_eq!(first.ttls_ms, (1..=first.count() as u64).map(Some).collect::<Vec<_>>());
+    assert_eq!(read_in_pages(&store, query), (1..=1_500).map(name).collect::<Vec<_>>());
+}
+
 /// Returns the pages of all parts.
 fn all_parts(store: &Store) -> Vec<Vec<Part>> {
     let mut pages = Vec::new();
@@ -409,6 +492,39 @@ fn parts_divide_only_a_key_that_fills_a_page() {
 }
 
 #[test]
+fn parts_of_many_keys_are_those_of_each_key() {
+    // The keys have different kinds, and every 25th is larger than a page.
+    let mut store = Store::default();
+    let mut number = 0;
+    for key in (0..60).map(name) {
+        let count = if key.ends_with("25") || key.ends_with("50") { 1_000 } else { 3 };
+        let kind = number / 3 % 4;
+        for _ in 0..count {
+            number += 1;
+            let (key, text) = (key.clone(), name(number));
+            let op = match kind {
+                0 => StoreOp::Insert { key, element: text, ttl_ms: None },
+                1 => StoreOp::SetField { key, field: text, value: name(0), ttl_ms: None },
+                2 => StoreOp::Push { key, value: text, ttl_ms: None },
+                _ => StoreOp::Put { key, value: text },
+            };
+            with_update(number, number - 1, &op, |update| store.apply(update));
+        }
+    }
+    let (store, _) = on_disk(&store);
+
+    let parts = all_parts(&store).concat();
+
+    for key in (0..60).map(name) {
+        let own = parts.iter().filter(|part| part.key == key);
+        let values: Vec<_> = own.map(|part| part.value.clone()).collect();
+        let page = ElementPage { key: key.clone(), ..ElementPage::default() };
+        assert!(!values.is_empty(), "{key}");
+        assert_eq!(element_texts(&values), read_in_pages(&store, StoreQuery::Elements(page)));
+    }
+}
+
+#[test]
 fn field_has_a_part_for_each_write_that_will_show() {
     let mut store = Store::default();
     for (number, ttl_ms) in [(1, Some(900)), (2, None), (3, Some(50)), (4, Some(300)), (5, Some(5))]
@@ -424,6 +540,83 @@ fn field_has_a_part_for_each_write_that_will_show() {
     let found: Vec<_> = parts.into_iter().map(|part| (part.value, part.expires_ms)).collect();
     let field = |number| StoreValue::Map([(key(), name(number))].into());
     assert_eq!(found, [(field(2), None), (field(4), Some(700)), (field(5), Some(505))]);
+}
+
+/// The keys have the same elements, so the cursor within one must not apply to the next.
+#[test]
+fn parts_after_a_divided_key_are_complete() {
+    let store = filled(1_010, |number| {
+        let key = if number <= 1_000 { "a" } else { "b" };
+        StoreOp::Insert { key: key.into(), element: name(number % 1_000), ttl_ms: None }
+    });
+
+    let pages = all_parts(&store);
+
+    let values: Vec<_> = pages.concat().into_iter().map(|part| part.value).collect();
+    assert_eq!(element_texts(&values), (0..1_000).chain(1..=10).map(name).collect::<Vec<_>>());
+    assert_eq!(pages.len(), 2);
+}
+
+#[test]
+fn parts_of_small_keys_fill_their_pages() {
+    let store = filled(1_000, |number| StoreOp::Put { key: name(number), value: key() });
+
+    let sizes: Vec<_> = all_parts(&store).iter().map(Vec::len).collect();
+
+    assert_eq!(sizes.iter().sum::<usize>(), 1_000);
+    assert!((4..=6).contains(&sizes.len()), "{sizes:?}");
+}
+
+#[test]
+fn parts_have_each_large_concurrent_text_once() {
+    let text = |number: u64| number.to_string().repeat(PAGE_BYTES);
+    let mut store = Store::default();
+    for number in 1..=3 {
+        let op = StoreOp::Put { key: key(), value: text(number) };
+        with_update(number, 0, &op, |update| store.apply(update));
+    }
+
+    let pages = all_parts(&store);
+
+    let values: Vec<_> = pages.concat().into_iter().map(|part| part.value).collect();
+    assert!(values == [1, 2, 3].map(|number| StoreValue::Text(text(number))));
+    assert_eq!(pages.len(), 3);
+}
+
+#[test]
+fn parts_end_although_a_writer_replaces_large_texts() {
+    let put = |store: &mut Store, number, seen| {
+        let op = StoreOp::Put { key: key(), value: "x".repeat(PAGE_BYTES) };
+        with_update(number, seen, &op, |update| store.apply(update));
+    };
+    let mut store = Store::default();
+    (1..=3).for_each(|number| put(&mut store, number, 0));
+    let mut next = Some(StoreQuery::Parts(PartPage::default()));
+
+    for number in 4..10 {
+        next = next.and_then(|query| query.next_page(&store.answer(&query)));
+        put(&mut store, number, number - 3);
+    }
+
+    assert_eq!(next, None);
+}
+
+/// The additions that expire fill several pages.
+#[test]
+fn parts_of_a_counter_begin_with_its_lasting_sum() {
+    for mut store in [filled(200, add), folded_counter(200)] {
+        for number in 201..=1_200 {
+            let op = StoreOp::Add { key: key(), amount: 1, ttl_ms: Some(number) };
+            with_update(number, number - 1, &op, |update| store.apply(update));
+        }
+
+        let parts = all_parts(&store).concat();
+
+        let found: Vec<_> = parts.into_iter().map(|part| (part.value, part.expires_ms)).collect();
+        let mut expected = vec![(StoreValue::Counter(200), None)];
+        expected.extend((201..=1_200).map(|ms| (StoreValue::Counter(1), Some(ms))));
+        assert_eq!(found, expected);
+    }
 }
 
 #[test]
@@ -727,6 +920,64 @@ fn search_for_overdue_elements_reads_few_rows() {
 
     assert_eq!((among_few, among_many), ([false, false, true], [false, true]));
     assert!(reads < 200, "{reads}");
+}
+
+#[test]
+fn subscriber_reads_overdue_values_beyond_its_first_page() {
+    let store = filled(1_500, |number| StoreOp::Write {
+        key: name(number),
+        value: Blob::Text(key()),
+        ttl_ms: (number == 1_500).then_some(1),
+    });
+
+    assert!(store.reads_overdue(&StoreQuery::Changes("0".into()), 1));
+}
+
+#[test]
+fn subscriber_reads_overdue_values_behind_a_backlog() {
+    let store = filled(300, |number| StoreOp::Write {
+        key: name(number),
+        value: Blob::Text(key()),
+        ttl_ms: Some(number),
+    });
+
+    assert!(store.reads_overdue(&StoreQuery::Changes(name(300)), 300));
+}
+
+#[test]
+fn recent_expiry_spares_older_values_of_each_kind() {
+    let text: Fill = |_| StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: None };
+    let recent = Recent { written_from_ms: 500, deadlines_from_ms: 500, now_ms: 1_000 };
+    for fill in [text, add, insert, set_field, push] {
+        let mut op = fill(1);
+        *op.ttl_ms_mut().unwrap() = Some(100);
+
+        let expires = [499, 500].map(|time_ms| {
+            let mut store = Store::default();
+            with_update(1, 0, &op, |update| store.apply(AppliedUpdate { time_ms, ..update }));
+            store.recent_expiry(recent).is_some()
+        });
+
+        assert_eq!(expires, [false, true], "{op:?}");
+    }
+}
+
+#[test]
+fn recent_expiry_spares_an_older_concurrent_value() {
+    let mut store = Store::default();
+    for (number, time_ms, ttl_ms) in [(1, 100, 5_000), (2, 600, 100)] {
+        let op =
+            StoreOp::Write { key: key(), value: Blob::Text(name(number)), ttl_ms: Some(ttl_ms) };
+        with_update(number, 0, &op, |update| store.apply(AppliedUpdate { time_ms, ..update }));
+    }
+    let recent = |now_ms| Recent { written_from_ms: 500, deadlines_from_ms: 500, now_ms };
+
+    let with_both_overdue = store.recent_expiry(recent(6_000));
+    let expiry = store.recent_expiry(recent(1_000)).unwrap();
+    with_update(3, 2, &expiry, |update| store.apply(update));
+
+    let left = StoreAnswer::Values(vec![StoreValue::Text(name(1))]);
+    assert_eq!((with_both_overdue, store.answer(&StoreQuery::Lookup(key()))), (None, left));
 }
 
 #[test]
