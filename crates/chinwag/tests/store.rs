@@ -2,7 +2,7 @@
 //! either apply updates directly to a `Store`, or use an in-memory cluster with virtual time.
 
 use chinwag::{
-    AppliedUpdate, ClientError, Keys, ReplicaId, RequestId, Route, Service, Timestamp,
+    AppliedUpdate, ClientError, Keys, Recent, ReplicaId, RequestId, Route, Service, Timestamp,
     blocking::Client,
     crdt::{Expiring, Expiry},
     services::{
@@ -795,6 +795,32 @@ fn entries_of_another_service_expire_after_a_panic() {
 
     assert_eq!(during_panics, [-2, 1, 2, 3, 13]);
     assert_eq!(client.query(()).unwrap(), [1, 2]);
+}
+
+#[test]
+fn expiring_map_tells_which_entries_are_overdue_and_recent() {
+    let mut lifts = Lifts::default();
+    for (floor, time_ms, ttl_ms) in [(1, 499, 100), (2, 500, 100), (3, 500, 900)] {
+        let op = &LiftOp::Call(floor, Some(ttl_ms));
+        let [prev, ts] = &[0, floor as u64].map(|number| Timestamp::from_iter([number]));
+        lifts.apply(AppliedUpdate {
+            op,
+            id: RequestId::in_model(0, floor as u64),
+            prev,
+            ts,
+            time_ms,
+        });
+    }
+
+    let overdue = [1, 2, 3, 4].map(|floor| lifts.0.is_overdue(&floor, 1_000));
+    let expiry = lifts.0.recent_expiry(Recent {
+        written_from_ms: 500,
+        deadlines_from_ms: 500,
+        now_ms: 1_000,
+    });
+
+    assert_eq!(overdue, [true, true, false, false]);
+    assert_eq!(expiry, Some(Expiry { now_ms: 1_000, expired: vec![2] }));
 }
 
 #[test]

@@ -345,6 +345,41 @@ fn import_keeps_each_deadline_and_skips_what_has_expired() {
 }
 
 #[test]
+fn continued_line_keeps_what_its_key_has() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    text(&run(&cluster, "update batch add a 1 and add c 1"));
+    let lines = [
+        r#"{"key":"a","values":[{"counter":2}],"continued":true}"#,
+        r#"{"key":"b","values":[{"counter":9}],"expires_ms":1}"#,
+        r#"{"key":"c","values":[{"counter":4}],"continued":true}"#,
+        r#"{"key":"d","values":[{"set":["x"]}]}"#,
+        r#"{"key":"d","values":[{"counter":9}],"expires_ms":1,"continued":true}"#,
+        r#"{"key":"d","values":[{"counter":7}],"continued":true}"#,
+    ];
+
+    let output = import(&cluster, &lines.join("\n"));
+
+    let expected = [
+        r#"{"key":"a","values":[{"counter":"3"}]}"#,
+        r#"{"key":"c","values":[{"counter":"5"}]}"#,
+        r#"{"key":"d","values":[{"counter":"7"},{"set":["x"]}]}"#,
+    ];
+    assert_eq!(text(&run(&cluster, "export")), expected.join("\n"));
+    assert!(error(&output).1.contains("has passed: 2"), "{output:?}");
+}
+
+#[test]
+fn continued_lines_are_imported_in_one_update() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let line =
+        |n| json!({ "key": "k", "values": [{ "counter": n }], "continued": n > 1 }).to_string();
+
+    text(&import(&cluster, &[1, 2, 3].map(line).join("\n")));
+
+    assert_eq!(text(&run(&cluster, "update delete none")), "recorded at [2]");
+}
+
+#[test]
 fn commands_and_methods_read_from_the_end() {
     let cluster = Cluster::start::<Store>(1, 0);
     text(&run(
@@ -380,6 +415,7 @@ fn bad_line_of_an_import_changes_nothing() {
         line(json!({ "list": ["a", "x".repeat(30_000)] })),
         line(json!({ "counter": i128::MAX.to_string() })),
         r#"{"key":"k","values":[{"text":""}],"ttl_ms":-5}"#.into(),
+        r#"{"key":"k","values":[{"text":""}],"expires_ms":-5}"#.into(),
         " ".repeat(700_000),
     ] {
         let (code, reason) = error(&import(&cluster, &format!("{good}\n\n{bad}")));

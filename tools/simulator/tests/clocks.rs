@@ -155,6 +155,37 @@ fn certain_time_advances_across_restarts_without_a_peer() {
 }
 
 #[test]
+fn peer_makes_up_for_the_downtime_in_the_certain_time() {
+    let site = Site::new();
+    site.reboot(100, 0, false);
+    site.0.pass(15 * SECOND);
+    site.write("login", 20);
+
+    site.reboot(1, 9 * HOUR_MS, true);
+    site.0.pass(30 * SECOND);
+
+    assert!(!site.stored("login")[0]);
+}
+
+/// The sweeps have passed the deadline of the value before it arrives.
+#[test]
+fn recent_value_expires_although_its_write_is_late() {
+    let site = Site::new();
+    site.reboot(1, 9 * HOUR_MS, true);
+    site.0.pass(20 * SECOND);
+    let time_ms = site.0.host(0).status().time_ms.unwrap() - 10_000;
+    let period = site.0.host(0).state().durable.period_of(ReplicaId(0));
+    let update = first_update(9, Timestamp::zero(3), write("login", "here", Some(1_000)));
+
+    site.0.send_update(0, Update { time_ms, period, ..update });
+    site.0.pass(2 * SECOND);
+
+    let replies = site.0.take_replies();
+    assert!(matches!(replies[..], [Packet::Message(Message::UpdateReply { .. })]), "{replies:?}");
+    assert!(!site.stored("login")[0]);
+}
+
+#[test]
 fn clock_that_jumps_ahead_without_a_peer_deletes_nothing() {
     for jump_ms in [50_000, 9 * HOUR_MS] {
         let site = Site::new();
@@ -296,7 +327,10 @@ fn member_goes_by_its_own_clock_if_its_only_peer_is_behind() {
 
     site.0.pass(20 * SECOND);
 
-    assert_eq!((site.reads(0, "login"), site.stored("login")[0]), (None, true));
+    // The member has a quorum, so the client must keep trying.
+    let result = site.0.client_of(0, 2 * SECOND).query(StoreQuery::Lookup("login".into()));
+    assert!(matches!(result, Err(ClientError::Refused(Refusal::Overloaded))), "{result:?}");
+    assert!(site.stored("login")[0]);
 }
 
 #[test]
