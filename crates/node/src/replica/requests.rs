@@ -10,13 +10,14 @@ use super::{
     peers,
 };
 use crate::{
-    protocol::{Effects, Gossip, Input as NodeInput, Message, Update},
+    protocol::{Effects, ErasedService, Gossip, Input as NodeInput, Message, Update},
     wire::{Header, Packet},
 };
 use chinwag_proto::{
     Destination, Refusal, Sender, Timer,
     causal::{ReplicaId, RequestId},
     node::ReplicaNode,
+    service::Service,
 };
 use tracing::debug;
 
@@ -118,7 +119,9 @@ impl Host {
         let sender = envelope.header.sender;
         let replica_ts = self.cx.machine.durable().replica_ts();
 
-        if let Message::Update(update) = &message {
+        if let Message::Update(update) = &message
+            && ErasedService::may_set_deadline(&update.op)
+        {
             self.expiry.on_update(now, update.time_ms);
         }
 
