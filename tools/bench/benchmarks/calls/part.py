@@ -1,5 +1,6 @@
 """The table of every call in every interface, beside Valkey or etcd. The groups measure its rows."""
 
+import math
 import statistics
 import sys
 import time
@@ -84,18 +85,25 @@ def calls(bench: Bench, options: types.SimpleNamespace) -> Iterator[Row]:
     stage.warm_up()
     results: list[Result] = []
 
-    for name in options.groups or GROUPS:
-        group, begun = GROUPS[name], time.monotonic()
-        for size in sorted({-(-size * options.size_percent // 100) for size in group.sizes}):
-            stage.start(size, group.peer, group.members)
-            group.measure(stage)
-            stage.stop()
-        results += results_of(name, stage.samples)
-        stage.samples = {}
-        print(f"{name}: {time.monotonic() - begun:.0f} s", file=sys.stderr, flush=True)
-
-    print_table(results)
+    try:
+        for name in options.groups or GROUPS:
+            results += measure(stage, name, options.size_percent)
+    finally:
+        # A failure or Ctrl-C should not lose the groups that have ended.
+        print_table(results)
     yield from judge(results)
+
+
+def measure(stage: Stage, name: str, size_percent: int) -> list[Result]:
+    group, begun = GROUPS[name], time.monotonic()
+    stage.samples = {}
+    for size in sorted({math.ceil(size * size_percent / 100) for size in group.sizes}):
+        stage.start(size, group.peer, group.members)
+        group.measure(stage)
+        stage.stop()
+
+    print(f"{name}: {time.monotonic() - begun:.0f} s", file=sys.stderr, flush=True)
+    return list(results_of(name, stage.samples))
 
 
 def results_of(group: str, rows: dict[Label, Samples]) -> Iterator[Result]:
