@@ -72,6 +72,10 @@ def test_last_entries_take_one_request() -> None:
     assert sent[before:] == [{"backward": {"elements": {"key": "py-q/list", "limit": 2}}}]
 
 
+def test_set_keeps_its_order_backward() -> None:
+    assert list(client.elements("py-q/set", limit=3, backward=True)) == [{"11"}, {"10"}, {"09"}]
+
+
 def test_pages_continue_where_the_limit_ends() -> None:
     reads: list[tuple[Any, str, Any]] = [
         (client.keys, "py-q/keys/", lambda keys: [key[-2:] for key in keys]),

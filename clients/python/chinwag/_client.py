@@ -251,10 +251,10 @@ class AsyncClient(AsyncWrites):
         """Yields the set, map or list of a key in pieces. Each has the form of a value of `get`.
 
         Together they have at most `limit` elements. `after` is the `after` of an earlier result. With
-        `backward`, the last element comes first, and each field of a map is a piece of its own.
+        `backward`, the last element comes first, and each one of a set or map is a piece of its own.
         """
         query = PagedQuery("elements", texts(key=key), limit, after, backward)
-        return self._pages(query, page_of_elements, fresh)
+        return self._pages(query, lambda answer: page_of_elements(answer, backward), fresh)
 
     def parts(self, prefix: str = "", *, fresh: bool = False) -> AsyncPages[Part]:
         """Yields all data under `prefix` with their deadlines, as for an export. Locks are left out."""

@@ -99,10 +99,19 @@ def page_of_entries(answer: Any) -> Page[tuple[str, list[Any]]]:
     return Page([(item.key, item.values) for item in page.values], page.count, page.next)
 
 
-def page_of_elements(answer: Any) -> Page[Any]:
-    values = decode_values(answer["elements"]["values"])
+def page_of_elements(answer: Any, backward: bool = False) -> Page[Any]:
+    values = answer["elements"]["values"]
+    if backward:
+        values = [piece for value in values for piece in _in_order(value)]
+
+    values = decode_values(values)
     count = sum(len(value) if isinstance(value, set | dict | list) else 1 for value in values)
     return Page(values, count, answer["elements"]["next"])
+
+
+def _in_order(value: Any) -> list[Any]:
+    """Gives each element of a set a piece of its own, because a `set` would lose their order."""
+    return [{"set": [element]} for element in value["set"]] if "set" in value else [value]
 
 
 def page_of_parts(answer: Any) -> Page[Part]:
