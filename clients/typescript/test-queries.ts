@@ -124,20 +124,6 @@ assert.deepEqual(seen, [
   [["12", "11"], 13, ["10"]],
 ]);
 
-// Without `Buffer`, as in a browser, bytes are encoded in chunks, and none is lost at their borders.
-const { fromBase64, toJson } = await import(new URL("json.js", import.meta.resolve("chinwag")).href);
-for (const length of [0, 8191, 8192, 8193, 1 << 20]) {
-  const bytes = Uint8Array.from({ length }, (_, index) => index % 251);
-  const base64 = Buffer.from(bytes).toString("base64");
-
-  const original = Buffer;
-  Object.assign(globalThis, { Buffer: undefined });
-  const converted = [toJson({ bytes }), fromBase64(base64)];
-  Object.assign(globalThis, { Buffer: original });
-
-  assert.deepEqual(converted, [JSON.stringify({ bytes: base64 }), bytes]);
-}
-
 // Wrong bounds are refused.
 for (const options of [{ limit: 0 }, { limit: "1" }, { after: 1 }, { backward: "no" }, { last: 1 }]) {
   assert.throws(() => client.keys("", options as PageOptions), TypeError);

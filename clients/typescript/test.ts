@@ -56,8 +56,8 @@ assert.deepEqual(
 );
 await assert.rejects(client.getCounter("js/sum"), RangeError);
 
-// A view writes only its own bytes, and the bytes of a read share their memory with nothing else.
-for (const length of [0, 5, 1 << 20]) {
+// A view writes only its own bytes. They are encoded in chunks, and none is lost at their borders.
+for (const length of [0, 8191, 8192, 8193, 1 << 20]) {
   const bytes = Uint8Array.from({ length: length + 2 }, (_, index) => index % 251).subarray(1, -1);
   await client.put("js/view", bytes);
   const value = await client.get("js/view");

@@ -5,5 +5,4 @@
 export declare function toJson(request: unknown): string;
 /** Returns the parsed text without checking its type, or null if it is not JSON. */
 export declare function parseJson<T>(text: string): T | null;
-/** Decodes Base64. Only Node.js has `Buffer`, which is several times faster than the way of browsers. */
 export declare function fromBase64(text: string): Uint8Array;

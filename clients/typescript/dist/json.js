@@ -4,8 +4,6 @@ import { checkText, invalid, isPlainObject } from "./arguments.js";
 const DEPTH_MAX = 128;
 /** How many bytes one call converts to characters. Each is an argument, and engines limit their number. */
 const CHUNK_BYTES = 8192;
-/** Matches all characters but those that JSON takes as they are, and that cannot be half of a pair. */
-const NEEDS_CARE = /[^ !#-[\]-\ud7ff]/;
 /**
  * Returns JSON, and refuses everything that `JSON.stringify` would drop or change. A BigInt becomes a number,
  * and a Uint8Array in the property `bytes` becomes Base64.
@@ -22,11 +20,7 @@ export function parseJson(text) {
         return null;
     }
 }
-/** Decodes Base64. Only Node.js has `Buffer`, which is several times faster than the way of browsers. */
 export function fromBase64(text) {
-    // The copy has memory of its own, which a small `Buffer` shares with unrelated data.
-    if (globalThis.Buffer)
-        return new Uint8Array(globalThis.Buffer.from(text, "base64"));
     const characters = atob(text);
     const bytes = new Uint8Array(characters.length);
     // A callback for each byte, as in `Uint8Array.from`, costs ten times as much.
@@ -35,8 +29,6 @@ export function fromBase64(text) {
     return bytes;
 }
 function toBase64(bytes) {
-    if (globalThis.Buffer)
-        return globalThis.Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).toString("base64");
     let characters = "";
     for (let start = 0; start < bytes.length; start += CHUNK_BYTES) {
         // Spreading the chunk would call its iterator for each byte.
@@ -48,9 +40,8 @@ function encode(value, property, depth) {
     if (depth > DEPTH_MAX) {
         throw new TypeError(`${placeOf(property)} must be nested at most ${DEPTH_MAX} levels deep`);
     }
-    if (typeof value === "string") {
-        return NEEDS_CARE.test(value) ? JSON.stringify(checkText(value, placeOf(property))) : `"${value}"`;
-    }
+    if (typeof value === "string")
+        return JSON.stringify(checkText(value, placeOf(property)));
     if (typeof value === "number" && Math.abs(value) <= Number.MAX_SAFE_INTEGER)
         return String(value);
     if (typeof value === "bigint" || typeof value === "boolean" || value === null)
@@ -67,15 +58,13 @@ function encode(value, property, depth) {
     }
     if (isPlainObject(value)) {
         for (const name of Object.keys(value)) {
-            members += `${members && ","}${quote(name)}:${encode(value[name], name, depth + 1)}`;
+            checkText(name, "the name of a property");
+            members += `${members && ","}${JSON.stringify(name)}:${encode(value[name], name, depth + 1)}`;
         }
         return `{${members}}`;
     }
     const expected = "JSON, a BigInt for a number from 2^53, or { bytes } for a Uint8Array";
     throw invalid(placeOf(property), value, expected);
-}
-function quote(name) {
-    return NEEDS_CARE.test(name) ? JSON.stringify(checkText(name, "the name of a property")) : `"${name}"`;
 }
 function placeOf(property) {
     return property === "" ? "the request" : `the property ${property}`;
