@@ -70,7 +70,9 @@ impl Guard {
             }
             StepInput::Handled(input) => {
                 let input = typed().input(input);
-                let node = ReplicaNode { limits: *step.limits, ..self.node.clone() };
+                let mut node = self.node.clone();
+                node.limits = *step.limits;
+
                 let attempt = |drops_command: bool| {
                     let mut before = before();
                     before.consensus.command.take_if(|_| drops_command);
