@@ -18,6 +18,8 @@ def processor_time(bench: Bench, options: types.SimpleNamespace) -> Iterator[Row
     clusters: dict[str, Server] = {"chinwag": Chinwag.started(bench, 3), "etcd": Etcd.started(bench, 3)}
     if earlier := os.environ.get("CHINWAG_EARLIER"):
         bench.chinwag = os.path.abspath(earlier)
+        # A replica refuses a newer client, so the `load` beside the earlier program drives all clusters.
+        bench.load = os.path.join(os.path.dirname(bench.chinwag), "load")
         clusters["earlier program"] = Chinwag.started(bench, 3, name="earlier")
 
     loads = {f"{rate} a second": {"rate": rate, "clients": 8} for rate in options.update_rates}
