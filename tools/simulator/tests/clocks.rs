@@ -186,6 +186,24 @@ fn recent_value_expires_although_its_write_is_late() {
 }
 
 #[test]
+fn graceful_stop_loses_no_certain_time() {
+    for uptime_s in [0, 3, 6] {
+        let site = Site::new();
+        site.0.pass(uptime_s * SECOND);
+        site.write("login", 20);
+        site.0.pass(SECOND);
+        site.0.isolate(&[0]);
+
+        site.0.host(0).close().unwrap();
+        site.0.cluster().switch_off(ReplicaId(0));
+        site.0.cluster().switch_on(ReplicaId(0), 0);
+        site.0.pass(22 * SECOND);
+
+        assert!(!site.stored("login")[0], "{uptime_s}");
+    }
+}
+
+#[test]
 fn clock_that_jumps_ahead_without_a_peer_deletes_nothing() {
     for jump_ms in [50_000, 9 * HOUR_MS] {
         let site = Site::new();

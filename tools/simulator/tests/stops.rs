@@ -1,17 +1,23 @@
 //! Tests graceful shutdown, in which a replica refuses new updates and hands its records over to its peers
-//! before it exits.
+//! before it exits, and the records that a crashed one has left.
 
 use chinwag_harness::blocking::{SharedCluster, first_update};
 use chinwag_node::{
     client::ClientError,
     protocol::Message,
-    replica::{HANDOVER_TIMEOUT, SILENT_AFTER},
+    replica::{HANDOVER_TIMEOUT, SILENT_AFTER, WINDOW_BYTES_MIN},
     transport::Clock,
     wire::Packet,
 };
-use chinwag_proto::{Refusal, causal::Timestamp};
-use chinwag_service::demos::{BankAccount, BankOp};
-use chinwag_simulator::plan::fault::Fault;
+use chinwag_proto::{
+    Refusal,
+    causal::{ReplicaId, Timestamp},
+};
+use chinwag_service::{
+    demos::{BankAccount, BankOp},
+    store::{Store, StoreOp},
+};
+use chinwag_simulator::plan::{STORE, fault::Fault};
 use std::time::Duration;
 
 type Bank = SharedCluster<BankAccount>;
@@ -33,6 +39,26 @@ fn stop_hands_over_the_records_of_all_origins() {
 
     assert_eq!(cluster.host(2).status().value_ts.weight(), 2);
     assert!(with_silent_peer < SILENT_AFTER + SECOND && with_stopped_peer < SECOND / 10);
+}
+
+#[test]
+fn crash_loses_no_write_while_one_peer_lags() {
+    let cluster = SharedCluster::<Store>::starting(3);
+    cluster.cluster().plan.service = STORE;
+    cluster.pass(2 * SECOND);
+    cluster.watch().borrow_mut().loses =
+        |_, to, packet| to == 1 && matches!(packet, Packet::Message(Message::Gossip(_)));
+    let mut client = cluster.client_of(0, TIMEOUT);
+
+    // These fill the window of rm1, which is the first choice.
+    for number in 0..WINDOW_BYTES_MIN / 1_000 {
+        client.update(StoreOp::Put { key: number.to_string(), value: "x".repeat(4_000) }).unwrap();
+    }
+    let acknowledged = cluster.value(0);
+    cluster.cluster().switch_off(ReplicaId(0));
+    cluster.pass(SECOND);
+
+    assert!(cluster.value(2) == acknowledged);
 }
 
 #[test]

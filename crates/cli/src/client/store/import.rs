@@ -330,3 +330,21 @@ impl Batch<'_> {
         (self.send)(op)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn value_that_expires_in_its_batch_only_replaces() {
+        let write =
+            |ttl_ms| StoreOp::Write { key: "k".into(), value: Blob::Text("v".into()), ttl_ms };
+        let sent =
+            |now_ms, replaces| with_expiry(write(None), Some(Expiry::At(10)), now_ms, replaces);
+
+        assert_eq!(
+            [sent(9, true), sent(10, true), sent(10, false)],
+            [Some(write(Some(1))), Some(StoreOp::Delete("k".into())), None]
+        );
+    }
+}
