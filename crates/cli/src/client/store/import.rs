@@ -14,6 +14,8 @@ use std::{
     io::{BufRead, Read},
     iter,
     mem::{self, Discriminant},
+    thread,
+    time::Duration,
 };
 
 const EXAMPLE: &str = r#"{"key":"door","values":[{"text":"open"}]}"#;
@@ -276,6 +278,10 @@ impl Batch<'_> {
                 }
                 self.replaces = is_first;
             }
+            if repeats_field && !is_first {
+                // The time of an update ranks the concurrent writes of a field, so this one needs a later time.
+                thread::sleep(Duration::from_millis(1));
+            }
             self.counts.keys += u64::from(is_first);
 
             // A counter or a collection would otherwise keep its present content.
@@ -334,6 +340,32 @@ impl Batch<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use chinwag_node::{protocol::ServiceVTable, wire::ClusterId};
+    use chinwag_proto::membership::Membership;
+    use std::{cell::Cell, time::Instant};
+
+    #[test]
+    fn concurrent_writes_of_a_field_have_ascending_times() {
+        let line = "{\"key\":\"k\",\"values\":[{\"map\":{\"f\":\"v\"}}],\"continued\":true}\n";
+        let codec = Codec::new(
+            ClusterId::new("test", "kv"),
+            Membership::new(1),
+            ServiceVTable::for_store(),
+        );
+        let (start, frozen_ms, mut times) = (Instant::now(), Cell::new(0), Vec::new());
+        let freeze_time = || {
+            frozen_ms.set(start.elapsed().as_millis() as u64);
+            frozen_ms.get()
+        };
+        let mut send = |_| {
+            times.push(frozen_ms.get());
+            Ok(())
+        };
+
+        import(line.repeat(20).as_bytes(), codec, &freeze_time, &mut send).unwrap();
+
+        assert!(times.len() == 20 && times.is_sorted_by(|a, b| a < b), "{times:?}");
+    }
 
     #[test]
     fn value_that_expires_in_its_batch_only_replaces() {
