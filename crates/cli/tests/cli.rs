@@ -275,8 +275,8 @@ fn query_and_watch_say_that_more_follow() {
     let _watch = Process::spawn(watch.stderr(fs::File::create(&log).unwrap()));
 
     assert_eq!((keys.trim(), &page["next"], after_all.trim()), ("a", &json!("a"), ""));
-    assert!(after_keys.contains("--after 'a'"), "{after_keys}");
-    assert!(after_elements.contains("--after 'set:x'"), "{after_elements}");
+    assert!(after_keys.contains("--after='a'"), "{after_keys}");
+    assert!(after_elements.contains("--after='set:x'"), "{after_elements}");
     wait_until("the watch has said that more follow", || {
         fs::read_to_string(&log).unwrap().contains("more elements follow")
     });
@@ -292,13 +292,27 @@ fn shell_reads_the_printed_cursor_unchanged() {
 
     for (limit, name) in ["1", "2", "3"].into_iter().zip(names) {
         let (_, _, hint) = one.says(&["query", "elements", "s", "--limit", limit]);
-        let word = hint.trim_end().split_once("--after ").unwrap().1;
+        let word = hint.trim_end().split_once("--after=").unwrap().1;
         let shell =
             std::process::Command::new("bash").args(["-c", &format!("printf %s {word}")]).output();
 
         assert_eq!(String::from_utf8(shell.unwrap().stdout).unwrap(), format!("set:{name}"));
         assert!(!word.contains(char::is_control), "{word:?}");
     }
+}
+
+#[test]
+fn printed_cursor_is_a_valid_argument() {
+    let one = One::serving::<Store>();
+    for key in ["-a", r"b\u0000", "c"] {
+        one.says(&["update", &format!(r#"{{"put":{{"key":"{key}","value":"v"}}}}"#)]);
+    }
+
+    let (_, _, first) = one.says(&["query", "keys", "--limit", "1"]);
+    let after = first.trim_end().rsplit_once(' ').unwrap().1.replace('\'', "");
+    let (_, _, second) = one.says(&["query", "keys", "--limit", "1", &after]);
+
+    assert!(second.contains("change --limit") && !second.contains("--after"), "{second}");
 }
 
 #[test]

@@ -491,11 +491,20 @@ fn print_answer(
             && !as_json
             && let Some(after) = after
         {
-            let after = shell_word(&after);
-            eprintln!("{}: more follow the limit: continue with --after {after}", program_name());
+            eprintln!("{}: more follow the limit: {}", program_name(), how_to_continue(&after));
         }
     }
     Ok(())
+}
+
+/// Says how to read the page after this cursor.
+fn how_to_continue(cursor: &str) -> String {
+    if cursor.contains('\0') {
+        return "change --limit, because no argument can hold the NUL in this page's last name"
+            .into();
+    }
+    // Without `=`, a cursor that begins with a hyphen would count as an option.
+    format!("continue with --after={}", shell_word(cursor))
 }
 
 /// Quotes a text so that a shell passes it on unchanged, and a terminal gets no control character.
