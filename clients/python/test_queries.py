@@ -74,6 +74,9 @@ def test_last_entries_take_one_request() -> None:
 
 def test_set_keeps_its_order_backward() -> None:
     assert list(client.elements("py-q/set", limit=3, backward=True)) == [{"11"}, {"10"}, {"09"}]
+    with client.watch_elements("py-q/set", limit=3, backward=True) as watch:
+        event: Any = next(watch)
+    assert event["values"] == [{"11"}, {"10"}, {"09"}]
 
 
 def test_pages_continue_where_the_limit_ends() -> None:

@@ -367,7 +367,7 @@ class AsyncClient(AsyncWrites):
         An event has one page, which ends early at about 32 KiB. Its `after` lets `elements` read on.
         """
         query = PagedQuery("elements", texts(key=key), limit, None, backward).to_query()
-        return ElementsWatch(self._session, {"query": to_json(query).decode()}, None, on_isolated)
+        return ElementsWatch(self._session, to_json(query).decode(), backward, on_isolated)
 
     async def close(self) -> None:
         """Does nothing, because all clients of a process or event loop share their connections."""

@@ -99,7 +99,7 @@ def page_of_entries(answer: Any) -> Page[tuple[str, list[Any]]]:
     return Page([(item.key, item.values) for item in page.values], page.count, page.next)
 
 
-def page_of_elements(answer: Any, backward: bool = False) -> Page[Any]:
+def page_of_elements(answer: Any, backward: bool) -> Page[Any]:
     values = answer["elements"]["values"]
     if backward:
         values = [piece for value in values for piece in _in_order(value)]

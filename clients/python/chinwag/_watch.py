@@ -169,11 +169,17 @@ class ElementsWatch(_Stream[ElementsEvent]):
 
     _previous: ElementsChanged | None = None
 
+    def __init__(
+        self, session: Session, query: str, backward: bool, on_isolated: Callable[[bool], object] | None
+    ) -> None:
+        super().__init__(session, {"query": query}, None, on_isolated)
+        self._backward = backward
+
     def _events(self, notification: Any) -> Iterator[ElementsEvent]:
         if (answer := notification["answer"]) is None:  # `progress` only advances the cursor.
             return
 
-        page, length = page_of_elements(answer), int(answer["elements"]["total"])
+        page, length = page_of_elements(answer, self._backward), int(answer["elements"]["total"])
         event = ElementsChanged(kind="changed", values=page.values, length=length, after=page.next)
         if event != self._previous:
             self._previous = event
