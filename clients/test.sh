@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the clients for Python and TypeScript as users do, and runs scenarios.py with all clients.
 # Then tests the backends for Django and Express, and the example under faults.
-# Installs Python and Node.js if they are absent, on Debian.
+# Needs Node.js 26. Installs Python if it is absent, on Debian.
 #
 #   clients/test.sh                runs all of this
 #   clients/test.sh --write        only compiles clients/typescript into its dist/
@@ -12,7 +12,7 @@
 set -euo pipefail
 cd "$(dirname "$0")"
 export PYTHONDONTWRITEBYTECODE=1
-../scripts/install.sh npm=nodejs,npm openssl=openssl python3=python3
+../scripts/install.sh openssl=openssl python3=python3
 python3 -c 'import ensurepip' 2>/dev/null || ../scripts/install.sh ensurepip=python3-venv
 
 released=
@@ -34,9 +34,9 @@ trap end EXIT
 # These tools are no devDependencies, because npm would install those for users of the directory too.
 mkdir "$work/js"
 cat >"$work/js/package.json" <<<'{"private": true, "type": "module"}'
-npm install --prefix "$work/js" --silent --no-audit --no-fund --save-exact typescript@5.9.3 \
-  @types/node@20.19.43 express@5.3.0 express-session@1.19.0 @types/express@5.0.6 \
-  @types/express-session@1.19.0 compression@1.8.2 @types/compression@1.8.1 undici@7.30.4
+npm install --prefix "$work/js" --silent --no-audit --no-fund --save-exact typescript@7.1.2 \
+  @types/node@26.6.13 express@5.3.0 express-session@1.19.0 @types/express@5.0.6 \
+  @types/express-session@1.19.0 compression@1.8.2 @types/compression@1.8.1 undici@8.14.1
 tsc=$work/js/node_modules/.bin/tsc
 
 # The compiled client is in the repository, so that it works from a clone without an install script.
@@ -61,9 +61,11 @@ python3 -m venv "$work/venv"
   gevent==26.9.0 mypy==2.5.0 django-stubs==6.1.4
 npm install --prefix "$work/js" --silent --no-audit --no-fund --install-links ./typescript
 
-# These tests spend much of their time waiting, so the last one runs beside the remaining ones. The driver imports the
-# client by its path, and would otherwise find no undici.
-scenarios=(env NODE_PATH="$work/js/node_modules" "$work/venv/bin/python" "$tests/clients/scenarios.py" "$CHINWAG" "$DRIVER")
+# The driver imports the client by its path, and would otherwise find no undici of that client's version.
+npm install --prefix "$work/driver" --silent --no-audit --no-fund --install-links "$tests/clients/typescript"
+
+# These tests spend much of their time waiting, so the last one runs beside the remaining ones.
+scenarios=(env NODE_PATH="$work/driver/node_modules" "$work/venv/bin/python" "$tests/clients/scenarios.py" "$CHINWAG" "$DRIVER")
 if [[ -z $released ]]; then
   "${scenarios[@]}"
   "$work/venv/bin/python" sites.py "$CHINWAG" &
@@ -116,7 +118,7 @@ concurrent=
 
 cp "$tests"/clients/typescript/test*.ts "$work/js/"
 example typescript >"$work/js/example.js"
-(cd "$work/js" && "$tsc" --strict --target es2022 --module nodenext --types node test*.ts)
+(cd "$work/js" && "$tsc" --strict --target esnext --module nodenext --types node test*.ts)
 node "$work/js/test-connections.js" &
 concurrent=$!
 node "$work/js/test.js" "$url"

@@ -9,10 +9,10 @@ cd "$(dirname "$0")/.."
 
 # The last commit whose files may be in .ci/unlinted.
 last_unlinted=f7ce3473
-ruff=0.17.8 mypy=2.5.0 biome=2.6.12
+ruff=0.17.8 mypy=2.5.0 biome=2.6.13
 tools=$PWD/target/tools/lint-$ruff-$mypy-$biome
 
-scripts/install.sh npm=nodejs,npm python3=python3 shellcheck=shellcheck
+scripts/install.sh python3=python3 shellcheck=shellcheck
 if [[ ! -x $tools/node_modules/.bin/biome ]]; then
   python3 -c 'import ensurepip' 2>/dev/null || scripts/install.sh ensurepip=python3-venv
   python3 -m venv "$tools"

@@ -4,7 +4,7 @@
 # cluster. Last, it follows the book with the Debian package. It publishes nothing.
 set -euo pipefail
 cd "$(dirname "$0")/.."
-scripts/install.sh jq=jq npm=nodejs,npm python3=python3
+scripts/install.sh jq=jq python3=python3
 python3 -c 'import ensurepip' 2>/dev/null || scripts/install.sh ensurepip=python3-venv
 
 root=$PWD
@@ -135,10 +135,10 @@ mkdir "$work/npm"
 cd "$work/npm"
 echo '{"type": "module"}' >package.json
 npm pack --silent "$root/clients/typescript"
-npm install --silent --no-audit --no-fund "./chinwag-$version.tgz" typescript@5.9.3 @types/node@20.19.43
+npm install --silent --no-audit --no-fund "./chinwag-$version.tgz" typescript@7.1.2 @types/node@26.6.13
 check_files node_modules/chinwag
 { example node_modules/chinwag && echo 'export * from "chinwag/express";'; } >example.ts
-node_modules/.bin/tsc --strict --target es2022 --module nodenext example.ts
+node_modules/.bin/tsc --strict --target esnext --module nodenext example.ts
 node example.js | grep doors/front
 
 echo "The Debian package"

@@ -194,6 +194,21 @@ test("the timeout of a later handshake hides no failed one", LIMIT, async (conte
   await assert.rejects(read, { code: "timeout", message: /check the URL/ });
 });
 
+test("a handshake offers only HTTP/1.1", LIMIT, async (context) => {
+  const server = createTcpServer();
+  context.after(() => server.close());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const url = `https://127.0.0.1:${(server.address() as AddressInfo).port}`;
+
+  const failed = assert.rejects(new Client(url, { timeoutMs: 2_000 }).get("key"));
+  const [socket] = await once(server, "connection");
+  const [hello] = await once(socket, "data");
+  await failed;
+
+  // The type and the length of the extension for ALPN, and then its whole list.
+  assert.ok(hello.includes("\x00\x10\x00\x0b\x00\x09\x08http/1.1"));
+});
+
 test("a query of another service leaves a lagging server", LIMIT, async (context) => {
   const [first, second] = [await FakeServer.start(context), await FakeServer.start(context)];
   const client = new Client([first.url, second.url], { timeoutMs: LONG_MS, serviceVersion: 1 });

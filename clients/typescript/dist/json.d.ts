@@ -5,4 +5,3 @@
 export declare function toJson(request: unknown): string;
 /** Returns the parsed text without checking its type, or null if it is not JSON. */
 export declare function parseJson<T>(text: string): T | null;
-export declare function fromBase64(text: string): Uint8Array;

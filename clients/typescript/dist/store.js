@@ -1,6 +1,5 @@
 // Builds and inspects the operations of the store, and decodes its answers.
 import { checkText, checkTexts, invalid, isPlainObject } from "./arguments.js";
-import { fromBase64 } from "./json.js";
 /** The changes that one replica can accept alone. */
 const CAUSAL_KINDS = new Set([
     "add",
@@ -72,7 +71,7 @@ export function decodePart({ key, value, ttl_ms, expires_ms }) {
     return { key, value: decodeValue(value), ttlMs, expiresMs };
 }
 export function decodeValue(value) {
-    return value.bytes === undefined ? value : { bytes: fromBase64(value.bytes) };
+    return value.bytes === undefined ? value : { bytes: Uint8Array.fromBase64(value.bytes) };
 }
 /** Returns a value that shares nothing with the original. `structuredClone` costs ten times as much. */
 export function copyValue(value) {

@@ -5,9 +5,6 @@ import { checkText, invalid, isPlainObject } from "./arguments.js";
 /** The deepest nesting in a request, which is also the server's limit. An object with a cycle exceeds it. */
 const DEPTH_MAX = 128;
 
-/** How many bytes one call converts to characters. Each is an argument, and engines limit their number. */
-const CHUNK_BYTES = 8192;
-
 /**
  * Returns JSON, and refuses everything that `JSON.stringify` would drop or change. A BigInt becomes a number,
  * and a Uint8Array in the property `bytes` becomes Base64.
@@ -25,23 +22,6 @@ export function parseJson<T>(text: string): T | null {
   }
 }
 
-export function fromBase64(text: string): Uint8Array {
-  const characters = atob(text);
-  const bytes = new Uint8Array(characters.length);
-  // A callback for each byte, as in `Uint8Array.from`, costs ten times as much.
-  for (let index = 0; index < bytes.length; index++) bytes[index] = characters.charCodeAt(index);
-  return bytes;
-}
-
-function toBase64(bytes: Uint8Array): string {
-  let characters = "";
-  for (let start = 0; start < bytes.length; start += CHUNK_BYTES) {
-    // Spreading the chunk would call its iterator for each byte.
-    characters += Reflect.apply(String.fromCharCode, null, bytes.subarray(start, start + CHUNK_BYTES));
-  }
-  return btoa(characters);
-}
-
 function encode(value: unknown, property: string | number, depth: number): string {
   if (depth > DEPTH_MAX) {
     throw new TypeError(`${placeOf(property)} must be nested at most ${DEPTH_MAX} levels deep`);
@@ -50,7 +30,7 @@ function encode(value: unknown, property: string | number, depth: number): strin
   if (typeof value === "string") return JSON.stringify(checkText(value, placeOf(property)));
   if (typeof value === "number" && Math.abs(value) <= Number.MAX_SAFE_INTEGER) return String(value);
   if (typeof value === "bigint" || typeof value === "boolean" || value === null) return String(value);
-  if (value instanceof Uint8Array && property === "bytes") return `"${toBase64(value)}"`;
+  if (value instanceof Uint8Array && property === "bytes") return `"${value.toBase64()}"`;
 
   // Appending copies nothing, whereas `join` would copy a large value once for each level around it.
   let members = "";

@@ -1,7 +1,6 @@
 // Builds and inspects the operations of the store, and decodes its answers.
 
 import { checkText, checkTexts, invalid, isPlainObject } from "./arguments.js";
-import { fromBase64 } from "./json.js";
 import type { Change, Condition, ExpiryOptions, Item, Part, PutOptions, Value } from "./types.js";
 
 /** The changes that one replica can accept alone. */
@@ -106,7 +105,7 @@ export function decodePart({ key, value, ttl_ms, expires_ms }: RawPart): Part {
 }
 
 export function decodeValue(value: RawValue): Value {
-  return value.bytes === undefined ? (value as Value) : { bytes: fromBase64(value.bytes) };
+  return value.bytes === undefined ? (value as Value) : { bytes: Uint8Array.fromBase64(value.bytes) };
 }
 
 /** Returns a value that shares nothing with the original. `structuredClone` costs ten times as much. */

@@ -147,7 +147,8 @@ class Origin {
   constructor(library: typeof Undici, url: URL) {
     this.#undici = library;
     this.#url = url;
-    this.#connector = library.buildConnector({ timeout: 0 });
+    // A connection carries one request at a time, and an abort closes it, so HTTP/2 would gain nothing.
+    this.#connector = library.buildConnector({ timeout: 0, allowH2: false });
   }
 
   takeIdle(): Connection | undefined {
@@ -233,7 +234,7 @@ function loadUndici(): typeof Undici | undefined {
 
   try {
     const load = runtime.getBuiltinModule("module").createRequire(import.meta.url);
-    return load("undici/package.json").version.startsWith("7.") ? load("undici") : undefined;
+    return load("undici/package.json").version.startsWith("8.") ? load("undici") : undefined;
   } catch {
     return undefined;
   }

@@ -22,7 +22,7 @@ JAVASCRIPT_CALLS = ["node", NODE_PROJECT / "calls.mjs"]
 
 # The packages of the shops, with their release series.
 DJANGO_PACKAGES = {"Django": "5.2", "gunicorn": "27", "psycopg": "3", "psycopg-binary": "3"}
-EXPRESS_PACKAGES = {"express": "5", "express-session": "1", "connect-redis": "9", "redis": "6"}
+EXPRESS_PACKAGES = {"express": "5", "express-session": "1", "connect-redis": "11", "redis": "6"}
 # The packages with which asyncio reaches chinwag and etcd.
 ASYNC_PACKAGES = {"aiohttp": "3", "grpcio": "1"}
 
@@ -81,8 +81,6 @@ def install_python(more):
 
 def install_javascript(more):
     """Installs chinwag's client, ioredis and more into a new project, and returns the versions."""
-    install_from_system("npm=nodejs,npm")
-
     # npm would keep an installed client that has the same version number.
     shutil.rmtree(NODE_PROJECT, ignore_errors=True)
     NODE_PROJECT.mkdir(parents=True)

@@ -1,12 +1,8 @@
 // Makes calls with the JavaScript client, and prints each result as a line of JSON. It gets the requests of
 // script.rs, or the calls of clients/rig.py, which have the names and the units of the Python client.
 
-import { webcrypto } from "node:crypto";
 import { createInterface } from "node:readline";
 import { Client, SessionLostError } from "../../../../../clients/typescript/index.js";
-
-// Node.js 18 lacks this global.
-globalThis.crypto ??= webcrypto;
 
 /** Returns a client with a named session, because the checks allow no new beginning. */
 function connect({ urls, token, seconds }, session = "") {

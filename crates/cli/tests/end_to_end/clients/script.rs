@@ -28,7 +28,7 @@ pub const PYTHON: Language = Language {
 };
 
 pub const JAVASCRIPT: Language =
-    Language { interpreter: "node", probe: ["-e", "fetch"], driver: "driver.mjs" };
+    Language { interpreter: "node", probe: ["-e", "Uint8Array.fromBase64('')"], driver: "driver.mjs" };
 
 pub struct Language {
     interpreter: &'static str,
