@@ -1,11 +1,11 @@
 # From the root of the repository: docker build -f packaging/Dockerfile -t chinwag .
-FROM rust:1.95-slim-trixie AS build
+FROM rust:1.100-slim-trixie AS build
 WORKDIR /src
 COPY . .
 RUN cargo install --locked --path crates/cli --root /installed
 
 # The image for check-job.yaml, built with `--target check`. BuildKit skips these two stages otherwise.
-FROM rust:1.95-slim-trixie AS build-check
+FROM rust:1.100-slim-trixie AS build-check
 WORKDIR /src
 COPY . .
 RUN cargo install --locked --path models/large/check-all --root /installed \

@@ -18,7 +18,6 @@ class Libraries:
 
     def __init__(self, root: Path, target: Path, selection: list[str]) -> None:
         self.root = root
-        self._target = target
 
         build = self._cargo(
             "build", "--target-dir", str(target), "--message-format=json-render-diagnostics", *selection
@@ -29,6 +28,8 @@ class Libraries:
             for file in message.get("filenames", [])
             if file.endswith((".rlib", ".so"))
         }
+        # Cargo gives each crate a folder of its own.
+        self._folders = sorted({path.parent for path in target.glob("debug/build/*/*/out/lib*")})
         self._metadata = json.loads(self._cargo("metadata", "--format-version=1", "--all-features"))
 
     def run(self, tool: str, package: str, *arguments: str | Path) -> None:
@@ -38,8 +39,8 @@ class Libraries:
         crates = {package.replace("-", "_"): id} | {crate["name"]: crate["pkg"] for crate in node["deps"]}
         externs = [f"--extern={name}={self._files[id]}" for name, id in crates.items() if id in self._files]
 
-        search = f"-Ldependency={self._target}/debug/deps"
-        command = [tool, "--edition=2024", "--cap-lints=allow", search, *externs, *arguments]
+        search = [f"-Ldependency={folder}" for folder in self._folders]
+        command = [tool, "--edition=2024", "--cap-lints=allow", *search, *externs, *arguments]
         done = subprocess.run(command, cwd=self.root, stderr=subprocess.PIPE, text=True)
         assert done.returncode == 0, done.stderr
 

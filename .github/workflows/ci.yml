@@ -12,19 +12,15 @@ permissions:
 
 jobs:
   gate:
-    name: ${{ matrix.part }}${{ matrix.node != 24 && format(' with Node.js {0}', matrix.node) || '' }}
+    name: ${{ matrix.part }}
     strategy:
       fail-fast: false
       matrix:
         part: [reference, product, models, lints, conformance, simulation, proofs, deep-models, clients, upgrade, book]
-        node: [24]
-        # The oldest version that the JavaScript client supports.
-        include:
-          - {part: clients, node: 20}
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Some tests create network namespaces.
       options: --init --privileged
     steps:
@@ -35,7 +31,7 @@ jobs:
       # Debian's Node.js is too old for the JavaScript client.
       - uses: actions/setup-node@v7
         with:
-          node-version: ${{ matrix.node }}
+          node-version: 26
       # The checkout belongs to another user than the container's root.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: .ci/run ${{ matrix.part }}

@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, sync::Arc};
 const RELEASED_BYTES_MAX: usize = 32 << 20;
 
 /// A list of other replica managers.
-pub type Peers = SmallVec<[ReplicaId; 16]>;
+pub type Peers = SmallVec<ReplicaId, 16>;
 
 /// The constants of a replica manager during one step.
 #[derive(Clone, Debug)]

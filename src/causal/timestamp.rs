@@ -6,7 +6,7 @@
 
 use crate::causal::RecordKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use std::{
     cmp::Ordering,
     fmt,
@@ -61,16 +61,8 @@ pub const INLINE_ENTRIES: usize = 5;
 ///
 /// One more entry, [`ReplicaId::SEQUENCER`], counts the updates with a place in the total order. It is zero
 /// and invisible in a cluster whose service has only causal operations.
-pub struct Timestamp(SmallVec<[u64; INLINE_ENTRIES + 1]>);
-
-/// The derived implementation copies entry by entry, which is measurably slower, and a handler makes a dozen
-/// copies.
-impl Clone for Timestamp {
-    #[inline]
-    fn clone(&self) -> Self {
-        Self(SmallVec::from_slice(&self.0))
-    }
-}
+#[derive(Clone)]
+pub struct Timestamp(SmallVec<u64, { INLINE_ENTRIES + 1 }>);
 
 impl Timestamp {
     /// The name of the newtype struct around a serialized timestamp. Encodings ignore it, and the value
@@ -80,7 +72,7 @@ impl Timestamp {
 
     /// Returns the timestamp that counts no updates.
     pub fn zero(entries: usize) -> Self {
-        Self(smallvec![0; entries + 1])
+        Self(smallvec::from_elem(0, entries + 1))
     }
 
     /// Returns the number of entries, without that of the ordered updates.

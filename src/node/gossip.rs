@@ -152,7 +152,7 @@ impl ReplicaNode {
     /// Returns the members to which the replica sends gossip without being asked.
     pub(crate) fn partners_of<S: Service>(&self, replica: &DurableState<S>) -> causal::Peers {
         if replica.epoch() == 0 {
-            causal::Peers::from_slice(&self.partners)
+            causal::Peers::from(self.partners.as_slice())
         } else if self.is_read_replica() {
             causal::Peers::new()
         } else {

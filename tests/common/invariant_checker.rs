@@ -15,7 +15,6 @@ use chinwag_proto::{
 };
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
-    convert::Infallible,
     sync::Arc,
 };
 
@@ -49,7 +48,7 @@ pub struct InvariantChecker {
 }
 
 impl Hook<Transcript> for InvariantChecker {
-    type Failure = Infallible;
+    type Failure = !;
 
     // ---- clients ----
 
@@ -128,7 +127,7 @@ impl Hook<Transcript> for InvariantChecker {
 
     // ---- replicas ----
 
-    fn replica_started(&mut self, replica: &TestReplica<Transcript>) -> Result<(), Infallible> {
+    fn replica_started(&mut self, replica: &TestReplica<Transcript>) -> Result<(), !> {
         let me = replica.node.id;
         assert_eq!(
             &self.replayed[me.index()],
@@ -145,7 +144,7 @@ impl Hook<Transcript> for InvariantChecker {
         _: &ReplicaNode,
         state: &ReplicaState<Transcript>,
         _: &Input<Transcript>,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), !> {
         self.before = Some(state.clone());
         Ok(())
     }
@@ -155,7 +154,7 @@ impl Hook<Transcript> for InvariantChecker {
         node: &ReplicaNode,
         after: &ReplicaState<Transcript>,
         fx: &Effects<Transcript>,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), !> {
         let before = &self.before.take().expect("the step has begun");
         let me = node.id;
 

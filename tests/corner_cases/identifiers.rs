@@ -44,7 +44,7 @@ fn assert_encodings<T: Datum>(value: T, json: &str, compact: &[u8]) {
     let stored = encoding::encode::<Transcript, T>(&value).unwrap();
 
     assert_eq!(serde_json::to_string(&value).unwrap(), json);
-    assert_eq!(postcard::to_allocvec(&value).unwrap(), compact);
+    assert_eq!(postcard::to_vec(&value).unwrap(), compact);
     assert_eq!(serde_json::from_str::<T>(json).unwrap(), value);
     assert_eq!(postcard::from_bytes::<T>(compact).unwrap(), value);
     assert_eq!(encoding::decode::<Transcript, T>(&stored).unwrap(), value);

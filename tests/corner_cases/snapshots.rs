@@ -128,7 +128,7 @@ fn is_sound_after(edit: impl FnOnce(&mut DurableState<Transcript>)) -> bool {
 /// Returns whether a replica is sound whose decoded log has only this row. No handler would build such a log.
 fn is_sound_with_row(key: RecordKey, record: LogRecord<Transcript>) -> bool {
     // After the rows come their size, four empty indexes, the discarded records and no gaps.
-    let bytes = postcard::to_allocvec(&(vec![(key, record)], [0_u8; 5], ts([0, 0]), 0_u8)).unwrap();
+    let bytes = postcard::to_vec(&(vec![(key, record)], [0_u8; 5], ts([0, 0]), 0_u8)).unwrap();
 
     is_sound_after(|replica| {
         replica.causal.log = postcard::from_bytes(&bytes).unwrap();

@@ -23,7 +23,7 @@ use chinwag_service::{
 };
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, convert::Infallible, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc};
 
 const SEEDS: u64 = 100;
 
@@ -76,9 +76,9 @@ impl Numbered for Mixed {
 struct Captures(BTreeMap<ReplicaId, Capture<Mixed>>);
 
 impl Hook<Mixed> for Captures {
-    type Failure = Infallible;
+    type Failure = !;
 
-    fn replica_started(&mut self, replica: &TestReplica<Mixed>) -> Result<(), Infallible> {
+    fn replica_started(&mut self, replica: &TestReplica<Mixed>) -> Result<(), !> {
         self.0.remove(&replica.node.id);
         Ok(())
     }
@@ -88,7 +88,7 @@ impl Hook<Mixed> for Captures {
         node: &ReplicaNode,
         _: &ReplicaState<Mixed>,
         fx: &Effects<Mixed>,
-    ) -> Result<(), Infallible> {
+    ) -> Result<(), !> {
         if let Some(capture) = self.0.get_mut(&node.id) {
             capture.append(&fx.processed);
         }

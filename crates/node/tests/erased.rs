@@ -382,7 +382,7 @@ fn stored_and_sent_data_of_an_earlier_version_are_migrated() {
 fn nested_compact_operation_has_a_length_prefix() {
     let ops = vec![ErasedOp::new::<Counter>(1_000)];
 
-    let bytes = postcard::to_allocvec(&ops).unwrap();
+    let bytes = postcard::to_vec(&ops).unwrap();
 
     assert_eq!(bytes, [1, 2, 0xd0, 0x0f]);
     assert_eq!(

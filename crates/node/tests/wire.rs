@@ -482,7 +482,7 @@ fn records_inside_an_outline_are_rejected() {
     let record = &records_with_lengths(&[1])[0];
     let Update { id, period, time_ms, acknowledged, ref prev, .. } = record.update;
     let derived = [(record.origin, &record.ts, id, period, time_ms, acknowledged, prev, false)];
-    let log = postcard::to_allocvec(&derived[..]).unwrap();
+    let log = postcard::to_vec(&derived[..]).unwrap();
     // The log starts after two one-byte enum tags: `Packet::Message` and `Message::Gossip`.
     let (_, payload) = postcard::take_from_bytes::<Header>(&good).unwrap();
     let at = good.len() - payload.len() + 2;
@@ -540,7 +540,7 @@ const PEER: Sender = Sender::Replica(ReplicaId(1));
 fn with_header(message: &[u8], change: impl FnOnce(&mut Header)) -> Vec<u8> {
     let (mut header, payload) = postcard::take_from_bytes(message).unwrap();
     change(&mut header);
-    [&postcard::to_allocvec(&header).unwrap(), payload].concat()
+    [&postcard::to_vec(&header).unwrap(), payload].concat()
 }
 
 fn round_trip(sender: Sender, packet: &Packet) -> Result<Packet, DecodeError> {

@@ -81,10 +81,10 @@ pub fn spawn(options: &Options) -> Result<Exit> {
     // ANCHOR: spawn
     // This returns only after a panic, whose message has been printed.
     let _ = stateright::actor::spawn(
-        postcard::to_allocvec,
-        |bytes| postcard::from_bytes(bytes),
+        |message| postcard::to_vec(message).map_err(|_| "cannot be encoded"),
+        |bytes| postcard::from_bytes(bytes).map_err(|_| "is no message"),
         |_| unreachable!("the actor does not use stateright's storage"),
-        |_| Err(postcard::Error::WontImplement),
+        |_| Err("nothing is stored"),
         vec![(address, actor)],
     );
     // ANCHOR_END: spawn

@@ -61,7 +61,7 @@ impl StateFile {
 
     /// Replaces the saved state. After a crash at any moment, the file has the old state or the new one.
     pub fn save(&self, state: &impl Serialize) -> Result<()> {
-        self.replace(&self.path, &postcard::to_allocvec(state)?)
+        self.replace(&self.path, &postcard::to_vec(state)?)
     }
 
     fn read<T: DeserializeOwned>(&self) -> Result<T> {

@@ -53,8 +53,8 @@ index!(HistoryId, histories: History);
 #[derive(Clone, Debug)]
 pub(crate) struct CompactState {
     /// The state of each actor.
-    pub locals: SmallVec<[LocalId; 8]>,
-    pub packets: SmallVec<[PacketId; 6]>,
+    pub locals: SmallVec<LocalId, 8>,
+    pub packets: SmallVec<PacketId, 6>,
     pub history: HistoryId,
     /// The sum of the fingerprints of the packets, the history, and the local states.
     pub fingerprint: u64,
@@ -109,7 +109,7 @@ pub(crate) struct Input {
 pub(crate) struct Step {
     pub local: LocalId,
     pub history: HistoryId,
-    pub sent: SmallVec<[PacketId; 4]>,
+    pub sent: SmallVec<PacketId, 4>,
 }
 
 /// One way in which a message can leave its sender.
@@ -439,7 +439,7 @@ impl Tables {
     /// Translates a state of the plain form in which all replicas are up.
     pub fn pack(&mut self, plain: &State) -> CompactState {
         let actors = 0..plain.actor_states.len();
-        let locals: SmallVec<_> = actors.map(|actor| self.add_local(plain, actor)).collect();
+        let locals: SmallVec<_, _> = actors.map(|actor| self.add_local(plain, actor)).collect();
         let parts = locals.iter().map(|&local: &LocalId| self[local].fingerprint);
 
         let mut state = CompactState {

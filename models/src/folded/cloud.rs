@@ -37,7 +37,7 @@ pub(super) struct Cause {
 }
 
 /// The parts that a step makes: new states of replicas, and the messages that they send to their peers.
-pub(super) type Results = SmallVec<[Part; 2]>;
+pub(super) type Results = SmallVec<Part, 2>;
 
 /// A step that can happen in a cloud.
 pub(super) struct CloudStep {
@@ -46,7 +46,7 @@ pub(super) struct CloudStep {
 }
 
 /// One state for each replica.
-pub(super) type Combination = SmallVec<[LocalId; 4]>;
+pub(super) type Combination = SmallVec<LocalId, 4>;
 
 /// A set of parts, and the links between them. Two states of the same replica are never linked.
 #[derive(Default)]
@@ -123,8 +123,8 @@ impl Cloud {
     }
 
     /// Adds parts that exist together, and returns their indexes.
-    pub fn add_together(&mut self, parts: &[Part]) -> SmallVec<[usize; 4]> {
-        let mut added = SmallVec::<[usize; 4]>::new();
+    pub fn add_together(&mut self, parts: &[Part]) -> SmallVec<usize, 4> {
+        let mut added = SmallVec::<usize, 4>::new();
         for &part in parts {
             let index = self.add(part);
             for &earlier in &added {
@@ -196,7 +196,7 @@ impl Cloud {
 
     /// Returns each combination of states that the cloud covers, or `None` if there are too many.
     pub fn combinations(&self, replicas: usize) -> Option<Vec<Combination>> {
-        let mut partial = vec![SmallVec::<[(usize, LocalId); 4]>::new()];
+        let mut partial = vec![SmallVec::<(usize, LocalId), 4>::new()];
         for replica in 0..replicas {
             let states = self.states_of(replica);
             if partial.len() * states.len() > TRIALS_MAX {

@@ -46,11 +46,11 @@ impl Handlers {
         let replica = tables[input.made].actor;
 
         let Some(step) = tables.step(input) else {
-            let results = Results::from_elem(Part::State { replica, local: input.local }, 1);
+            let results = Results::from([Part::State { replica, local: input.local }]);
             return Ok(ReplicaStep { results, to_clients: Vec::new(), history: input.history });
         };
 
-        let mut results = Results::from_elem(Part::State { replica, local: step.local }, 1);
+        let mut results = Results::from([Part::State { replica, local: step.local }]);
         let mut to_clients = Vec::new();
         for packet in step.sent {
             let receiver = tables[packet].envelope.dst;
@@ -102,9 +102,9 @@ impl Handlers {
 
     /// Returns the timers of a replica, in the order of a round. We fire them even if the cluster has one-way
     /// links, which only adds runs.
-    pub fn timers(&self, local: LocalId) -> SmallVec<[MoveId; 8]> {
+    pub fn timers(&self, local: LocalId) -> SmallVec<MoveId, 8> {
         let tables = &self.reducer.tables;
-        let mut timers = SmallVec::<[MoveId; 8]>::from_slice(&tables[local].moves);
+        let mut timers = SmallVec::<MoveId, 8>::from(&*tables[local].moves);
         timers.retain(|id| matches!(tables[*id].action, Action::Timeout(..)));
         timers
     }

@@ -102,7 +102,7 @@ fn exchange(
     mut pair: [Part; 2],
     sent: &[Part],
 ) -> Result<Exchange, Doubt> {
-    let mut in_flight = Results::from_slice(sent);
+    let mut in_flight = Results::from(sent);
 
     while let Some((receiver, packet)) = handlers.take_first_delivery(&mut in_flight) {
         let (index, local) = match pair {
@@ -116,7 +116,7 @@ fn exchange(
             return Ok(Exchange::AnswersQuery);
         }
         pair[index] = step.results[0];
-        in_flight.extend_from_slice(&step.results[1..]);
+        in_flight.extend(&step.results[1..]);
     }
     Ok(Exchange::Ends(pair))
 }

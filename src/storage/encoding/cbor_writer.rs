@@ -12,7 +12,7 @@ use minicbor::{
     data::{Tag, Type},
 };
 use serde::{Serialize, Serializer, ser};
-use std::{any::type_name, convert::Infallible};
+use std::any::type_name;
 
 /// Marks a `Some` whose content is null or another such `Some`. No standard assigns this number.
 pub(super) const SOME: Tag = Tag::new(15);
@@ -42,7 +42,7 @@ struct Writer<'a> {
 }
 
 /// Converts a result of the CBOR encoder to a [`WriteResult`].
-fn written<T>(result: Result<T, minicbor::encode::Error<Infallible>>) -> WriteResult {
+fn written<T>(result: Result<T, minicbor::encode::Error<!>>) -> WriteResult {
     result.map(drop).map_err(DataError::new)
 }
 

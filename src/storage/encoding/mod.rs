@@ -20,7 +20,7 @@ mod error;
 pub mod sequence_order;
 mod tables;
 
-pub use compact::{Append, take_from_bytes};
+pub use compact::{Append, CompactError, take_from_bytes};
 pub use erasure::{Encode, Erasure, Scope};
 pub use error::DataError;
 
@@ -154,7 +154,7 @@ pub fn size<S: Service, T: Datum>(value: &T) -> Result<usize, DataError> {
     }
 
     if const { can_use::<S>(Encoding::Compact) } && is_compact::<S>() {
-        postcard::experimental::serialized_size(value).map_err(DataError::new)
+        compact::size(value)
     } else {
         encode::<S, T>(value).map(|bytes| bytes.len())
     }

@@ -9,7 +9,7 @@ use chinwag_proto::{
     ordered::{ConsensusState, OrderedRequest, Phase, Proposal},
     service::{Converter, Request, Service},
 };
-use std::{convert::Infallible, sync::Arc};
+use std::sync::Arc;
 
 /// Converts from the service `A` to the service `B`.
 pub struct Conversion<A: Service, B: Service> {
@@ -42,7 +42,7 @@ pub fn erased<S: Service>() -> Conversion<S, ErasedService> {
 impl<A: Service, B: Service> Conversion<A, B> {
     /// Converts a message.
     pub fn message(&self, message: &Message<A>) -> Message<B> {
-        let mut converter = Converter::<A, B, _, Infallible> {
+        let mut converter = Converter::<A, B, _, !> {
             context: self,
             op: |own, op| Ok((own.op)(op)),
             query: |own, query| Ok((own.query)(query)),

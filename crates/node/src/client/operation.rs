@@ -254,7 +254,7 @@ mod tests {
         for id in all {
             assert!(same_key.contains(&id));
             assert_eq!(id.to_string().parse(), Ok(id));
-            assert_eq!(postcard::from_bytes(&postcard::to_allocvec(&id).unwrap()), Ok(id));
+            assert_eq!(postcard::from_bytes(&postcard::to_vec(&id).unwrap()), Ok(id));
         }
         assert_eq!(size_of::<RequestId>(), 32);
     }

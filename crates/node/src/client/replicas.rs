@@ -309,11 +309,8 @@ impl Replicas {
             if self.route != Route::Fastest && !self.is_on_route(replica) {
                 continue;
             }
-            match self.directory.unresolved(replica) {
-                Some(name) => names.push(name.clone()),
-                // This replica has an address, or can still get one.
-                None => return None,
-            }
+            // Any other replica has an address, or can still get one.
+            names.push(self.directory.unresolved(replica)?.clone());
         }
 
         if names.is_empty() { None } else { Some(ClientError::NoAddress(names)) }

@@ -203,7 +203,7 @@ impl FileEngine {
     }
 
     fn write(&mut self, disk: &mut dyn Disk, rows: MemoryRows) -> Result<(), StorageError> {
-        let bytes = postcard::to_allocvec(&rows.0).expect("it has only bytes");
+        let bytes = postcard::to_vec(&rows.0).expect("it has only bytes");
         replace_atomically(disk, TABLES, &[&bytes, &checksum(&bytes)])?;
         self.rows = Arc::new(rows);
         Ok(())

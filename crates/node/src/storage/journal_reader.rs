@@ -82,7 +82,7 @@ pub struct JournalMark {
 impl JournalMark {
     /// Encodes the mark, followed by its CRC-32.
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut bytes = postcard::to_allocvec(self).expect("it has only numbers");
+        let mut bytes = postcard::to_vec(self).expect("it has only numbers");
         bytes.extend(crc32fast::hash(&bytes).to_le_bytes());
         bytes
     }

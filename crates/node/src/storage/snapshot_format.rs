@@ -310,5 +310,5 @@ fn decode_rows(mut content: &[u8]) -> Option<Vec<(&[u8], &[u8])>> {
 }
 
 fn encode(value: &impl Serialize, out: Vec<u8>) -> Vec<u8> {
-    postcard::to_extend(value, out).expect("it has only texts and numbers")
+    postcard::serialize_with_flavor(value, out).expect("it has only texts and numbers")
 }

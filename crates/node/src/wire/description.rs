@@ -44,7 +44,7 @@ pub struct Description {
 
 /// Encodes the request of a client.
 pub fn request() -> Vec<u8> {
-    postcard::to_allocvec(&Kind::DescriptionRequest).expect("a kind can be encoded")
+    postcard::to_vec(&Kind::DescriptionRequest).expect("a kind can be encoded")
 }
 
 pub(crate) fn is_request(bytes: &[u8]) -> bool {
@@ -58,8 +58,7 @@ pub fn is_reply(bytes: &[u8]) -> bool {
 
 /// Encodes the reply of a replica.
 pub(crate) fn reply(description: &Description) -> Vec<u8> {
-    postcard::to_allocvec(&(Kind::Description, description))
-        .expect("numbers and text can be encoded")
+    postcard::to_vec(&(Kind::Description, description)).expect("numbers and text can be encoded")
 }
 
 /// Returns the content of a reply, or `None` for any other message.

@@ -19,7 +19,7 @@ use chinwag_proto::{
     causal::{ClientId, RecordKey, ReplicaId, RequestId, Serial, Timestamp},
     membership::{MEMBERS_MAX, Membership},
     service::{Encoding, ServiceTypes},
-    storage::encoding::{Append, DataError, Origin, take_from_bytes},
+    storage::encoding::{Append, CompactError, DataError, Origin, take_from_bytes},
 };
 use chinwag_service::dynamic::erased::{EarlierVersion, Erased, Part};
 use serde::{Serialize, de::DeserializeOwned};
@@ -316,7 +316,7 @@ impl<'a> Reader<'a> {
         let allowed = self.rest.get(..bytes_max).unwrap_or(self.rest);
         let is_truncated = allowed.len() < self.rest.len();
         let (value, unused) = take_from_bytes(allowed).map_err(|error| match error {
-            postcard::Error::DeserializeUnexpectedEnd if is_truncated => DecodeError::TooLong,
+            CompactError::Truncated if is_truncated => DecodeError::TooLong,
             _ => DecodeError::Malformed,
         })?;
 

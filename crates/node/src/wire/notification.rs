@@ -209,7 +209,7 @@ mod tests {
         let is_read = |levels| {
             let op = ByteBuf::from([&level.repeat(levels), innermost].concat());
             let fields = (NotificationKind::Changed, vec![(id, op)], None::<ByteBuf>, &cursor);
-            Notification::decode(service, service.version, &postcard::to_allocvec(&fields).unwrap())
+            Notification::decode(service, service.version, &postcard::to_vec(&fields).unwrap())
                 .is_ok()
         };
 

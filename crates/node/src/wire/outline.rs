@@ -19,7 +19,7 @@ use chinwag_proto::{
     service::{AppliedUpdate, Converter, Service},
 };
 use serde::{Deserialize, Serialize};
-use std::{borrow::Cow, convert::Infallible};
+use std::borrow::Cow;
 
 /// A packet without its attachments.
 #[derive(Serialize, Deserialize)]
@@ -104,7 +104,7 @@ impl<'a> Outline<'a> {
     }
 
     /// Returns the outline of a packet, and writes the attachments if there is a writer.
-    fn from_packet(packet: &'a Packet, out: Option<&mut Writer>) -> Result<Self, Infallible> {
+    fn from_packet(packet: &'a Packet, out: Option<&mut Writer>) -> Result<Self, !> {
         let mut detach = Converter::<ErasedService, NoData, _, _> {
             context: out,
             op: |out, op| write_to(out, |out| out.data(op)),
@@ -133,7 +133,7 @@ impl<'a> Outline<'a> {
 fn write_to(
     out: &mut Option<&mut Writer>,
     write: impl FnOnce(&mut Writer) -> &mut Writer,
-) -> Result<(), Infallible> {
+) -> Result<(), !> {
     if let Some(out) = out {
         write(out);
     }

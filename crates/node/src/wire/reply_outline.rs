@@ -6,7 +6,7 @@
 //! which leaves room for a chunk of a backup or an encoded notification.
 
 use crate::wire::DecodeError;
-use postcard::{Deserializer, Error, de_flavors::Flavor};
+use postcard::{Deserializer, de_flavors::Flavor};
 use serde::de::DeserializeOwned;
 
 /// Maximum size of a reply's outline without its texts and byte strings, in bytes. The largest one is a
@@ -35,20 +35,21 @@ struct Source<'a> {
 
 impl<'a> Flavor<'a> for Source<'a> {
     type Remainder = Self;
-    type Source = &'a [u8];
+    type PopError = DecodeError;
+    type FinalizeError = !;
 
     #[inline]
-    fn pop(&mut self) -> postcard::Result<u8> {
+    fn pop(&mut self) -> Result<u8, DecodeError> {
         self.structure_bytes += 1;
         if self.structure_bytes > STRUCTURE_BYTES_MAX {
-            return Err(Error::DeserializeBadEncoding);
+            return Err(DecodeError::TooLong);
         }
-        self.rest.split_off_first().copied().ok_or(Error::DeserializeUnexpectedEnd)
+        self.rest.split_off_first().copied().ok_or(DecodeError::Malformed)
     }
 
     #[inline]
-    fn try_take_n(&mut self, count: usize) -> postcard::Result<&'a [u8]> {
-        self.rest.split_off(..count).ok_or(Error::DeserializeUnexpectedEnd)
+    fn try_take_n(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
+        self.rest.split_off(..count).ok_or(DecodeError::Malformed)
     }
 
     /// Returns zero to turn off preallocation, because the length of a list in the input may be forged.
@@ -56,7 +57,7 @@ impl<'a> Flavor<'a> for Source<'a> {
         Some(0)
     }
 
-    fn finalize(self) -> postcard::Result<Self> {
+    fn finalize(self) -> Result<Self, !> {
         Ok(self)
     }
 }

@@ -226,7 +226,7 @@ fn to_usize(number: u64) -> usize {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_allocvec(value).expect("it has only numbers")
+    postcard::to_vec(value).expect("it has only numbers")
 }
 
 #[cfg(test)]

@@ -18,7 +18,6 @@ use futures_util::{
 use hyper::{body::Incoming, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use std::{
-    convert::Infallible,
     future, io,
     net::{self, SocketAddr},
     pin::pin,
@@ -56,7 +55,7 @@ const ACCEPT_BACKOFF: Duration = Duration::from_millis(10);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A service that answers the requests of a server.
-pub(super) type HttpService = BoxCloneSyncService<Request, Response, Infallible>;
+pub(super) type HttpService = BoxCloneSyncService<Request, Response, !>;
 
 /// The settings of a server, which all of its connections share.
 pub(super) struct Listener {

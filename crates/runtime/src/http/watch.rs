@@ -45,7 +45,7 @@ use chinwag_node::{
 };
 use chinwag_proto::service::Service;
 use futures_util::{StreamExt, stream::unfold};
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tracing::debug;
 
@@ -96,7 +96,7 @@ pub async fn watch(
     let events = unfold(Some(Box::new(watcher)), |watcher| async { watcher?.advance().await });
     // A watch must not stay silently stale. Its client can resume at another server.
     let events = events.take_until(async move { replica.wait_for_hang().await });
-    let body = Body::from_stream(events.take_until(revoked).map(Ok::<_, Infallible>));
+    let body = Body::from_stream(events.take_until(revoked).map(Ok::<_, !>));
     Ok((HEADERS, body).into_response())
 }
 

@@ -259,7 +259,9 @@ impl Batch<'_> {
             let expiry = line.expiry_of(index);
             let kind = (line.key.clone(), mem::discriminant(value));
             if matches!(expiry, Some(Expiry::At(ms)) if ms <= (self.freeze_time)()) {
-                self.last = Some(kind).filter(|_| !self.is_key_begun).or(self.last.take());
+                if !self.is_key_begun {
+                    self.last = Some(kind);
+                }
                 self.counts.expired += 1;
                 continue;
             }

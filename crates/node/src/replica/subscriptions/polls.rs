@@ -329,7 +329,7 @@ fn encode_error(error: PollError) -> Vec<u8> {
 }
 
 fn encode_result(result: PollResult) -> Vec<u8> {
-    postcard::to_allocvec(&result).expect("numbers can be encoded")
+    postcard::to_vec(&result).expect("numbers can be encoded")
 }
 
 #[cfg(test)]

@@ -138,7 +138,7 @@ impl Checkpoint {
         let old = read_catalogue(&**base)?;
         let new: Catalogue =
             self.tables.iter().map(|(prefix, table)| (prefix.clone(), table.len())).collect();
-        out(CATALOGUE.to_vec(), Some(postcard::to_allocvec(&new).expect("it has only numbers")))?;
+        out(CATALOGUE.to_vec(), Some(postcard::to_vec(&new).expect("it has only numbers")))?;
 
         for prefix in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
             let had_rows = old.get(prefix).is_some_and(|len| *len > 0);

@@ -134,7 +134,7 @@ impl State {
         with_any_table(&mut self.table, |table| table.rebase(&layer, &self.disk, PREFIX));
 
         let row = |(key, value): (&u8, &u32)| {
-            ([PREFIX, &[*key]].concat(), postcard::to_allocvec(value).unwrap())
+            ([PREFIX, &[*key]].concat(), postcard::to_vec(value).unwrap())
         };
         assert!(
             self.disk.range(keys_with_prefix(PREFIX)).eq(self.durable.iter().map(row)),

@@ -237,8 +237,8 @@ impl ModelReplica {
     }
 
     fn snapshot_message(&self, to: ReplicaId, message: &SnapshotMessage) -> Outgoing {
-        let body =
-            postcard::to_extend(message, SNAPSHOT_PREFIX.to_vec()).expect("it can be encoded");
+        let body = postcard::serialize_with_flavor(message, SNAPSHOT_PREFIX.to_vec())
+            .expect("it can be encoded");
         self.membership_message(to, body)
     }
 }

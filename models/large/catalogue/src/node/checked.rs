@@ -74,7 +74,7 @@ impl Header {
     }
 
     fn attach_to(&self, message: &mut Message<Application>) {
-        let bytes = postcard::to_allocvec(&(self, &*message)).expect("a message can be encoded");
+        let bytes = postcard::to_vec(&(self, &*message)).expect("a message can be encoded");
         *message = Message::Tell { ts: Timestamp::zero(1), body: [HEADER_PREFIX, &bytes].concat() };
     }
 

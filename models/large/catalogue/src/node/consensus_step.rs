@@ -842,7 +842,7 @@ fn accepted_ballot(acceptor: &AcceptorState<Application>) -> Option<Ballot> {
 
 /// Returns the size with which these records count towards the byte limit of a batch.
 fn batch_bytes(records: &[Arc<LogRecord<Application>>]) -> usize {
-    let size = |update| postcard::to_allocvec(update).expect("updates can be encoded").len();
+    let size = |update| postcard::to_vec(update).expect("updates can be encoded").len();
     records.iter().map(|record| size(&record.update) + 2).sum()
 }
 

@@ -288,8 +288,8 @@ impl ModelReplica {
     }
 
     fn handshake_message(&self, to: ReplicaId, message: &HandshakeMessage) -> Outgoing {
-        let body =
-            postcard::to_extend(message, HANDSHAKE_PREFIX.to_vec()).expect("it can be encoded");
+        let body = postcard::serialize_with_flavor(message, HANDSHAKE_PREFIX.to_vec())
+            .expect("it can be encoded");
         self.membership_message(to, body)
     }
 

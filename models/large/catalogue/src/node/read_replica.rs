@@ -234,8 +234,8 @@ impl ModelReplica {
     }
 
     fn poll_message(&self, to: ReplicaId, message: &PollMessage) -> Outgoing {
-        let body =
-            postcard::to_extend(message, READ_REPLICA_PREFIX.to_vec()).expect("it can be encoded");
+        let body = postcard::serialize_with_flavor(message, READ_REPLICA_PREFIX.to_vec())
+            .expect("it can be encoded");
         self.membership_message(to, body)
     }
 }

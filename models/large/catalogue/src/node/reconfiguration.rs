@@ -355,8 +355,8 @@ impl ModelReplica {
     }
 
     fn removal_message(&self, to: ReplicaId, message: &RemovalMessage) -> Outgoing {
-        let body =
-            postcard::to_extend(message, REMOVAL_PREFIX.to_vec()).expect("it can be encoded");
+        let body = postcard::serialize_with_flavor(message, REMOVAL_PREFIX.to_vec())
+            .expect("it can be encoded");
         self.membership_message(to, body)
     }
 
