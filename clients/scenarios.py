@@ -7,6 +7,7 @@ A scenario gets a cluster and a key of its own, which also serves as a prefix.
 import asyncio
 import itertools
 import json
+import reprlib
 import sys
 import time
 from contextlib import contextmanager
@@ -1249,7 +1250,7 @@ class Follower:
     def __init__(self, site, form, selection):
         self.name, self.form, self.shapes = f"{site.kind}, {form}", form, set()
         self._site, self._selection = site, selection
-        self._has_cursor = False
+        self._has_cursor, self._events = False, []
 
     async def start(self, tasks):
         client = await self._site.client(0, timeout=LONG)
@@ -1271,7 +1272,7 @@ class Follower:
             return await self._watch.items() == expected
 
         expected = {key: values for key, values in items.items() if self._watches(key)}
-        with waiting_for(lambda: f"the copy of {self.name}"):
+        with waiting_for(lambda: f"the copy of {self.name}, after these events: {self._events[-8:]}"):
             await until(is_equal)
 
     def _watches(self, key):
@@ -1282,12 +1283,14 @@ class Follower:
     async def _read(self):
         try:
             while True:
-                await self._watch.next()
+                if "disconnected" in await self._watch.next():
+                    self._events.append("disconnected")
         except Exception as error:
             error.add_note(f"in the watch of {self.name}")
             raise
 
     def _on_event(self, event):
+        self._events.append(reprlib.repr(event))
         self.shapes.add(event.get("kind") or self._kind_of_page(event))
         if "cursor" in event:
             self._has_cursor = event["cursor"] is not None
