@@ -17,10 +17,9 @@ use std::{
 
 const REPLICAS: usize = 3;
 
-/// Returns an example program. `cargo test` builds the examples in a directory beside its tests.
+/// Returns an example program. `cargo test` builds the examples in a directory beside the program.
 pub fn program(name: &str) -> Command {
-    let test = std::env::current_exe().unwrap();
-    let path = test.ancestors().nth(2).unwrap().join("examples").join(name);
+    let path = Path::new(env!("CARGO_BIN_EXE_chinwag")).with_file_name("examples").join(name);
     assert!(path.exists(), "{}: run `cargo build --workspace --examples`", path.display());
     Command::new(path)
 }

@@ -27,8 +27,11 @@ pub const PYTHON: Language = Language {
     driver: "driver.py",
 };
 
-pub const JAVASCRIPT: Language =
-    Language { interpreter: "node", probe: ["-e", "Uint8Array.fromBase64('')"], driver: "driver.mjs" };
+pub const JAVASCRIPT: Language = Language {
+    interpreter: "node",
+    probe: ["-e", "Uint8Array.fromBase64('')"],
+    driver: "driver.mjs",
+};
 
 pub struct Language {
     interpreter: &'static str,
