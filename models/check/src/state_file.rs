@@ -4,6 +4,7 @@
 //! as a first start. A replica that was killed at the wrong moment would then reuse sequence numbers.
 
 use crate::Result;
+use chinwag_proto::storage::encoding::take_from_bytes;
 use serde::{Serialize, de::DeserializeOwned};
 use std::{
     fs::{self, File},
@@ -65,7 +66,7 @@ impl StateFile {
     }
 
     fn read<T: DeserializeOwned>(&self) -> Result<T> {
-        Ok(postcard::from_bytes(&fs::read(&self.path)?)?)
+        Ok(take_from_bytes(&fs::read(&self.path)?)?.0)
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> Result<()> {
