@@ -281,7 +281,7 @@ impl Batch<'_> {
                 self.replaces = is_first;
             }
             if repeats_field && !is_first {
-                // The time of an update ranks the concurrent writes of a field, so this one needs a later time.
+                // Their times rank the concurrent writes of a field, so this one needs a later time.
                 thread::sleep(Duration::from_millis(1));
             }
             self.counts.keys += u64::from(is_first);
