@@ -110,7 +110,8 @@ fn steps_in_the_models_of_membership_equal_the_proved_ones() {
     let Compared { steps, steps_after_loss, client_steps, .. } =
         compare_all(&models, Some(MEMBERSHIP_STATES_MAX));
 
-    assert_eq!((models.len(), steps, steps_after_loss, client_steps), (46, 21_064, 2_730, 362));
+    // Fingerprints order the eager deliveries, so another hash function reaches other states first.
+    assert_eq!((models.len(), steps, steps_after_loss, client_steps), (46, 21_051, 2_720, 362));
 }
 
 /// Run it with `cargo test --release -p chinwag-conformance --test conformance -- --ignored larger`.
