@@ -180,6 +180,25 @@ fn prompt_fragments_stay_unopened_for_a_gossip_interval() {
 }
 
 #[test]
+fn prompt_fragment_passes_over_a_stopped_peer() {
+    let three = Membership::new(3);
+    let receivers = [false, true].map(|has_stopped| {
+        let mut rm0 = open(config(0, three), MemoryStorage::default(), Duration::ZERO);
+        tick(&mut rm0, Duration::ZERO);
+        if has_stopped {
+            let notice = codec(three).encode(Sender::Replica(ReplicaId(1)), &Packet::Stopped);
+            deliver(&mut rm0, MS, 1, &vec![(address(0).into(), notice.unwrap())]);
+        }
+
+        let bytes = hosts::update(three, request(1), three.zero(), 1);
+        let output = rm0.handle(LATER, Input::Message { from: address(9).into(), bytes: &bytes });
+        output.unwrap().messages[0].0.socket
+    });
+
+    assert_eq!(receivers, [address(1), address(2)]);
+}
+
+#[test]
 fn all_records_of_a_large_commit_leave_before_its_replies() {
     let mut rm0 = host(0, PROMPT);
     let count = 3 * STEP_RECORDS_MAX;

@@ -78,7 +78,10 @@ impl Peers {
         peers.retain(|peer| !peer.replication.is_silent(now, &peer.link));
 
         peers.sort_by_key(|peer| {
-            let may_be_dead = peer.link.is_stalled() || !self.is_responsive(peer.id, now);
+            // The notice of a clean stop counts as contact, so such a peer looks responsive for a while.
+            let may_be_dead = peer.liveness.has_stopped()
+                || peer.link.is_stalled()
+                || !self.is_responsive(peer.id, now);
             let distance = if peer.link.is_distant { Some(peer.link.round_trip) } else { None };
             (may_be_dead, peer.liveness.is_overdue(), distance, peer.id < self.me, peer.id)
         });
