@@ -7,21 +7,24 @@
 use crate::dynamic::{
     check_json_fields,
     erased::{Erased, Part, ServiceVTable},
+    strict_json::check_unique_fields,
 };
 use chinwag_proto::{
     service::{Datum, Encoding},
     storage::encoding::typed_integers,
 };
 use serde::{
-    Deserializer, Serialize,
+    Deserialize, Deserializer, Serialize,
     de::{
-        DeserializeOwned, Error, IntoDeserializer, Unexpected, Visitor,
-        value::{MapAccessDeserializer, MapDeserializer, SeqDeserializer},
+        DeserializeOwned, DeserializeSeed, EnumAccess, Error, IntoDeserializer, Unexpected,
+        VariantAccess, Visitor,
+        value::{MapDeserializer, SeqDeserializer},
     },
     forward_to_deserialize_any,
 };
 use serde_json::{Value, ser::Formatter};
 use std::{
+    cell::Cell,
     fmt::Display,
     io::{self, Write},
 };
@@ -39,9 +42,22 @@ pub fn parse<T: DeserializeOwned + PartialEq + Serialize>(text: &[u8]) -> Result
     }
 
     let text = crate::text::decode(text).map_err(|error| error.to_string())?.as_bytes();
-    let given: Value = serde_json::from_slice(text).map_err(|error| error.to_string())?;
-    let parsed = convert(given.clone())?;
-    check_json_fields(text, given, &parsed, |changed| convert(changed).ok())?;
+    let tree = || serde_json::from_slice::<Value>(text).map_err(|error| error.to_string());
+
+    // Tracking the path would slow down every request, so only a failure is repeated with it.
+    let has_open_object = Cell::new(false);
+    let parsed = match T::deserialize(Input { value: tree()?, has_open_object: &has_open_object }) {
+        Ok(parsed) => parsed,
+        Err(_) => convert(tree()?, &has_open_object)?,
+    };
+
+    if has_open_object.get() {
+        check_json_fields(text, tree()?, &parsed, |changed| {
+            convert(changed, &has_open_object).ok()
+        })?;
+    } else {
+        check_unique_fields(text)?;
+    }
     Ok(parsed)
 }
 
@@ -84,12 +100,14 @@ fn after_string(mut text: &[u8]) -> &[u8] {
     &[]
 }
 
-fn convert<T: DeserializeOwned>(value: Value) -> Result<T, String> {
-    serde_path_to_error::deserialize(Input(value)).map_err(|error| {
-        match error.path().iter().len() {
-            0 => error.inner().to_string(),
-            _ => format!("`{}`: {}", error.path(), error.inner()),
-        }
+fn convert<T: DeserializeOwned>(value: Value, has_open_object: &Cell<bool>) -> Result<T, String> {
+    serde_path_to_error::deserialize(Input { value, has_open_object }).map_err(|error| match error
+        .path()
+        .iter()
+        .len()
+    {
+        0 => error.inner().to_string(),
+        _ => format!("`{}`: {}", error.path(), error.inner()),
     })
 }
 
@@ -180,9 +198,41 @@ impl Formatter for QuotingFormatter {
 }
 
 /// A deserializer that accepts a string wherever the type expects an integer, including the keys of objects.
-struct Input(Value);
+struct Input<'a> {
+    value: Value,
+    /// Set once a type has taken an object as a map, or as any value. Only such a type can drop a field
+    /// silently, because a structure passes its unknown fields to `deserialize_ignored_any`.
+    has_open_object: &'a Cell<bool>,
+}
 
-impl<'de> IntoDeserializer<'de, serde_json::Error> for Input {
+/// The only field of an object, as the variant of an enum.
+struct Variant<'a> {
+    name: Input<'a>,
+    content: Input<'a>,
+}
+
+impl Input<'_> {
+    fn visit<'de, V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, serde_json::Error> {
+        let inner = |value| Input { value, has_open_object: self.has_open_object };
+        match self.value {
+            Value::Array(items) => {
+                let mut items = SeqDeserializer::new(items.into_iter().map(inner));
+                let value = visitor.visit_seq(&mut items)?;
+                items.end().map(|()| value)
+            }
+            Value::Object(fields) => {
+                let fields =
+                    fields.into_iter().map(|(key, value)| (inner(key.into()), inner(value)));
+                let mut fields = MapDeserializer::new(fields);
+                let value = visitor.visit_map(&mut fields)?;
+                fields.end().map(|()| value)
+            }
+            plain => plain.deserialize_any(visitor),
+        }
+    }
+}
+
+impl<'de> IntoDeserializer<'de, serde_json::Error> for Input<'_> {
     type Deserializer = Self;
 
     fn into_deserializer(self) -> Self {
@@ -193,7 +243,7 @@ impl<'de> IntoDeserializer<'de, serde_json::Error> for Input {
 macro_rules! integers {
     ($($method:ident $visit:ident $type:ty;)*) => {
         $(fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-            match &self.0 {
+            match &self.value {
                 Value::String(text) => match text.parse::<$type>() {
                     // Accept only the canonical form. Otherwise the key "01" of a map would overwrite the key
                     // "1".
@@ -206,25 +256,23 @@ macro_rules! integers {
     };
 }
 
-impl<'de> Deserializer<'de> for Input {
+impl<'de> Deserializer<'de> for Input<'_> {
     type Error = serde_json::Error;
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        match self.0 {
-            Value::Array(items) => {
-                let mut items = SeqDeserializer::new(items.into_iter().map(Input));
-                let value = visitor.visit_seq(&mut items)?;
-                items.end().map(|()| value)
-            }
-            Value::Object(fields) => {
-                let fields =
-                    fields.into_iter().map(|(key, value)| (Input(key.into()), Input(value)));
-                let mut fields = MapDeserializer::new(fields);
-                let value = visitor.visit_map(&mut fields)?;
-                fields.end().map(|()| value)
-            }
-            plain => plain.deserialize_any(visitor),
+        if self.value.is_object() {
+            self.has_open_object.set(true);
         }
+        self.visit(visitor)
+    }
+
+    fn deserialize_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        self.visit(visitor)
     }
 
     integers! {
@@ -241,7 +289,7 @@ impl<'de> Deserializer<'de> for Input {
     }
 
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Self::Error> {
-        if self.0.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
+        if self.value.is_null() { visitor.visit_none() } else { visitor.visit_some(self) }
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -258,11 +306,12 @@ impl<'de> Deserializer<'de> for Input {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Self::Error> {
-        match self.0 {
+        match self.value {
             Value::Object(fields) if fields.len() == 1 => {
-                let fields =
-                    fields.into_iter().map(|(key, value)| (Input(key.into()), Input(value)));
-                visitor.visit_enum(MapAccessDeserializer::new(MapDeserializer::new(fields)))
+                let (name, content) = fields.into_iter().next().expect("it has one field");
+                let [name, content] = [name.into(), content]
+                    .map(|value| Input { value, has_open_object: self.has_open_object });
+                visitor.visit_enum(Variant { name, content })
             }
             other => other.deserialize_enum(name, variants, visitor),
         }
@@ -273,15 +322,55 @@ impl<'de> Deserializer<'de> for Input {
     }
 
     forward_to_deserialize_any! {
-        bool f32 f64 char str string bytes byte_buf unit unit_struct seq tuple tuple_struct map struct
-        identifier
+        bool f32 f64 char str string bytes byte_buf unit unit_struct seq tuple tuple_struct map identifier
+    }
+}
+
+impl<'de, 'a> EnumAccess<'de> for Variant<'a> {
+    type Error = serde_json::Error;
+    type Variant = Input<'a>;
+
+    fn variant_seed<S: DeserializeSeed<'de>>(
+        self,
+        seed: S,
+    ) -> Result<(S::Value, Input<'a>), Self::Error> {
+        Ok((seed.deserialize(self.name)?, self.content))
+    }
+}
+
+/// Serde's own `MapAccessDeserializer` would read the fields of a variant as a map, and so set
+/// `has_open_object` for nearly every request.
+impl<'de> VariantAccess<'de> for Input<'_> {
+    type Error = serde_json::Error;
+
+    fn unit_variant(self) -> Result<(), Self::Error> {
+        <()>::deserialize(self)
+    }
+
+    fn newtype_variant_seed<S: DeserializeSeed<'de>>(
+        self,
+        seed: S,
+    ) -> Result<S::Value, Self::Error> {
+        seed.deserialize(self)
+    }
+
+    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Self::Error> {
+        self.deserialize_any(visitor)
+    }
+
+    fn struct_variant<V: Visitor<'de>>(
+        self,
+        _: &'static [&'static str],
+        visitor: V,
+    ) -> Result<V::Value, Self::Error> {
+        self.visit(visitor)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde::Deserialize;
+    use crate::store::StoreOp;
     use std::{collections::BTreeMap, fmt::Debug};
 
     #[derive(Debug, PartialEq, Serialize, Deserialize)]
@@ -390,6 +479,21 @@ mod tests {
 
         assert_eq!(parse::<Vec<Note>>(br#"[{"txt":1}]"#).unwrap_err(), "`[0].txt`: unknown field");
         assert!(parse::<BTreeMap<u8, u8>>(br#"{"1":1,"01":2}"#).is_err());
+    }
+
+    #[test]
+    fn structures_are_checked_without_experiments() {
+        let put = r#"{"batch":{"changes":[{"put":{"key":"k","value":"v"}}]}}"#;
+        let has_open_object = Cell::new(false);
+
+        convert::<StoreOp>(serde_json::from_str(put).unwrap(), &has_open_object).unwrap();
+        let [unknown, duplicate] = [r#""other":1,"key""#, r#""key":"k","key""#].map(|fields| {
+            parse::<StoreOp>(put.replace(r#""key""#, fields).as_bytes()).unwrap_err()
+        });
+
+        assert!(!has_open_object.get());
+        assert!(unknown.contains("unknown field"), "{unknown}");
+        assert!(duplicate.starts_with("duplicate field `key`"), "{duplicate}");
     }
 
     #[test]

@@ -30,7 +30,7 @@ pub fn check_json_fields<T: PartialEq + Serialize>(
     parsed: &T,
     parse: impl Fn(Value) -> Option<T>,
 ) -> Result<(), String> {
-    serde_json::from_slice::<UniqueFields>(text).map_err(|error| error.to_string())?;
+    check_unique_fields(text)?;
 
     let limit = (EXPERIMENT_BYTES_MAX / text.len()).max(EXPERIMENTS_MIN);
     let mut suspects = Suspects { limit, ..Suspects::default() };
@@ -45,6 +45,11 @@ pub fn check_json_fields<T: PartialEq + Serialize>(
         }
     }
     Ok(())
+}
+
+/// Checks that no object of the JSON in `text` has two fields with the same name.
+pub(super) fn check_unique_fields(text: &[u8]) -> Result<(), String> {
+    serde_json::from_slice::<UniqueFields>(text).map(drop).map_err(|error| error.to_string())
 }
 
 /// The JSON pointers of the fields that may be unknown, because they are in the request but not in the

@@ -236,13 +236,24 @@ impl From<Blob> for StoreValue {
 
 /// Writes bytes as Base64 in JSON.
 pub mod binary {
-    use base64::{Engine, engine::general_purpose::STANDARD};
+    use base64::{Engine, engine};
     use serde::{Deserialize, Deserializer, Serializer, de};
+
+    // The library has vector instructions only for these processors.
+    cfg_select! {
+        any(target_arch = "x86_64", all(target_arch = "aarch64", target_feature = "neon")) => {
+            static ENGINE: std::sync::LazyLock<engine::Simd> =
+                std::sync::LazyLock::new(|| engine::Simd::standard(engine::general_purpose::PAD));
+        }
+        _ => {
+            static ENGINE: engine::GeneralPurpose = engine::general_purpose::STANDARD;
+        }
+    }
 
     /// Writes bytes: as Base64 in a human-readable format, and unchanged in all others.
     pub fn serialize<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
         if serializer.is_human_readable() {
-            return serializer.serialize_str(&STANDARD.encode(bytes));
+            return serializer.serialize_str(&ENGINE.encode(bytes));
         }
         serializer.serialize_bytes(bytes)
     }
@@ -251,7 +262,7 @@ pub mod binary {
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Vec<u8>, D::Error> {
         if deserializer.is_human_readable() {
             let wrong = |error| de::Error::custom(format!("bytes must be Base64: {error}"));
-            return STANDARD.decode(String::deserialize(deserializer)?).map_err(wrong);
+            return ENGINE.decode(String::deserialize(deserializer)?).map_err(wrong);
         }
         serde_bytes::deserialize(deserializer)
     }
