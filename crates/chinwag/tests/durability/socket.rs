@@ -1,7 +1,8 @@
 //! Tests how the server's event loop batches requests, and how it handles socket errors.
 
-use super::{address, config, is_reply, open, query, update};
-use chinwag::{ReplicaId, ServerError};
+use super::{MEMBERSHIP, address, config, is_reply, open, query, update};
+use chinwag::{AppliedUpdate, ReplicaId, ServerError, Service};
+use chinwag_harness::hosts;
 use chinwag_node::{
     protocol::Message,
     replica::{BATCH_INPUTS_MAX, Counters, DropReason},
@@ -198,6 +199,41 @@ fn reads_do_not_starve_a_write() {
     });
 
     assert_eq!(overtaking, [Some(BATCH_INPUTS_MAX), Some(1)]);
+}
+
+/// A service whose garbage never ends.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Littered;
+
+impl Service for Littered {
+    type Op = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
+
+    fn answer(&self, (): &()) {}
+
+    fn collect_garbage(&mut self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn long_round_gives_garbage_collection_more_steps() {
+    let [after_short, after_long] = [1, 100].map(|count| {
+        let stop = AtomicBool::new(false);
+        let config = hosts::config_for::<Littered>(0, MEMBERSHIP);
+        let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+        let mut socket = ScriptedSocket::new(VecDeque::from([Ok(vec![0])]), &stop);
+        socket.from_peers.extend(vec![vec![0]; count]);
+        let clock = SteppingClock { now: Cell::default(), step: Duration::from_millis(1) };
+
+        serve(&mut host, &mut socket, &clock, &channel().1, &stop).unwrap();
+        socket.flushes.len()
+    });
+
+    assert!(after_long > after_short + 10, "{after_short} and {after_long} commits");
 }
 
 /// All timers are due at startup. A read must not wait for them, because they may write to the disk, for
