@@ -237,6 +237,19 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         Some(row)
     }
 
+    /// Removes a row that the caller has just read, without reading it again. The row must exist.
+    #[doc(hidden)]
+    pub fn remove_existing(&mut self, key: K) {
+        debug_assert!(self.contains_key(&key), "the table would miscount its rows");
+        match &mut self.base {
+            Some(base) if !self.recent.contains_key(&key) => {
+                base.visible -= 1;
+                self.recent.insert(key, Slot { row: None, hides: true });
+            }
+            _ => drop(self.remove(&key)),
+        }
+    }
+
     /// Returns all keys with their rows, in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Row<'_, K, V>> + ExactSizeIterator {
         Counted { rows: self.range(..), left: self.len() }

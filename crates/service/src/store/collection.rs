@@ -276,7 +276,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         budget: &mut Budget,
     ) -> Option<N> {
         let start = Bound::Included(next?);
-        let mut names = Vec::new();
+        let mut shrunk = Vec::new();
         let mut resume_at = None;
         for (name, row) in self.rows(key, stats, start.clone(), Vec::new()) {
             let bytes: usize = row.values().map(|timed| timed.value.bytes(&name)).sum();
@@ -285,12 +285,21 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
                 break;
             }
             if budget.would_delete(&row, seen) {
-                names.push(name);
+                let deadlines = row.deadlines();
+                let mut row = row.into_owned();
+                stats.change_row(&name, &mut row, |row| budget.delete(row, seen));
+                shrunk.push(((key.to_owned(), name), deadlines, row));
             }
         }
 
-        for name in names {
-            self.shrink_row(key, stats, &name, |row| budget.delete(row, seen));
+        // `shrink_row` would search for each row on disk again, which takes longer than the scan.
+        for (key, deadlines, row) in shrunk {
+            self.deadlines.replace(&key, &deadlines, &row.deadlines());
+            if row.is_empty() {
+                self.table.remove(key);
+            } else {
+                self.table.rows.insert(key, row);
+            }
         }
 
         // Scan the freed range once, so that the table remembers that it is empty. Otherwise every later page
@@ -363,7 +372,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         self.deadlines.replace(&key, &before, &row.deadlines());
 
         if row.is_empty() {
-            self.table.remove(&key);
+            self.table.remove(key);
         }
     }
 }

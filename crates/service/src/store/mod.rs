@@ -844,7 +844,7 @@ impl Store {
         }
 
         if key_row.is_empty() {
-            self.keys.remove(&key.into());
+            self.keys.remove(key.into());
         }
     }
 

@@ -73,9 +73,11 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
     }
 
     /// Removes a row that exists.
-    pub fn remove(&mut self, key: &K) {
-        self.rows.remove(key);
-        let Some((first, zone)) = self.zones.range_mut(..=key).next_back() else { return };
+    pub fn remove(&mut self, key: K) {
+        let zone = self.zones.range_mut(..=&key).next_back();
+        self.rows.remove_existing(key);
+
+        let Some((first, zone)) = zone else { return };
         zone.rows -= 1;
         if zone.rows == 0 {
             let first = first.clone();
