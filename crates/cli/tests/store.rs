@@ -368,6 +368,22 @@ fn continued_line_keeps_what_its_key_has() {
     assert!(error(&output).1.contains("has passed: 2"), "{output:?}");
 }
 
+/// The second value of `a` is added beside the first. That must not carry over to `b`.
+#[test]
+fn key_whose_first_line_has_expired_is_replaced() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    text(&run(&cluster, "update add b 100"));
+    let lines = [
+        r#"{"key":"a","values":[{"text":"x"},{"text":"y"}]}"#,
+        r#"{"key":"b","values":[{"counter":1}],"expires_ms":1}"#,
+        r#"{"key":"b","values":[{"counter":2}],"continued":true}"#,
+    ];
+
+    text(&import(&cluster, &lines.join("\n")));
+
+    assert_eq!(text(&run(&cluster, "query entries")), "a: x | y\nb: 2");
+}
+
 #[test]
 fn continued_lines_are_imported_in_one_update() {
     let cluster = Cluster::start::<Store>(1, 0);

@@ -417,6 +417,19 @@ fn page_ends_at_its_limit_and_tells_whether_keys_follow() {
     }
 }
 
+/// A further page with a limit of 0 would have no cursor, so nothing would tell that more keys follow.
+#[test]
+fn full_page_that_reaches_the_limit_is_the_last() {
+    let store =
+        filled(2, |number| StoreOp::Put { key: name(number), value: "x".repeat(PAGE_BYTES) });
+    let query = StoreQuery::Entries(Page { limit: Some(1), ..Page::default() });
+
+    let mut answer = store.answer(&query.with_lookahead().unwrap());
+    let after = query.end_page(&mut answer);
+
+    assert_eq!((query.next_page(&answer), after), (None, Some(name(1))));
+}
+
 #[test]
 fn page_joins_its_elements_except_backward_fields() {
     let page = PagedQuery::Elements(ElementPage { key: key(), ..ElementPage::default() });
@@ -555,6 +568,18 @@ fn parts_after_a_divided_key_are_complete() {
     let values: Vec<_> = pages.concat().into_iter().map(|part| part.value).collect();
     assert_eq!(element_texts(&values), (0..1_000).chain(1..=10).map(name).collect::<Vec<_>>());
     assert_eq!(pages.len(), 2);
+}
+
+#[test]
+fn parts_omit_deleted_rows_that_are_not_freed() {
+    let mut store = filled(3_000, insert);
+    with_update(3_001, 2_998, &StoreOp::Delete(key()), |update| store.apply(update));
+    assert!(!store.tombstones.is_empty());
+
+    let parts = all_parts(&store).concat();
+
+    let values: Vec<_> = parts.into_iter().map(|part| part.value).collect();
+    assert_eq!(element_texts(&values), [name(2_999), name(3_000)]);
 }
 
 #[test]
