@@ -68,7 +68,7 @@ impl ReplicaNode {
         Self::checked_expiry::<S>(now_ms, || replica.value().expiry(now_ms))
     }
 
-    /// Like [`ReplicaNode::next_expiry`], but for the values that were written lately.
+    /// Like [`ReplicaNode::next_expiry`], but only for the values that `recent` selects.
     pub fn next_recent_expiry<S: Service>(
         replica: &DurableState<S>,
         recent: Recent,

@@ -396,7 +396,7 @@ pub trait Service: Datum + Default {
         None
     }
 
-    /// Like [`Service::expiry`], but removes only values that were written `recent`ly.
+    /// Like [`Service::expiry`], but removes only the values that `recent` selects.
     ///
     /// A member that has started alone cannot trust its clock, so it calls `expiry` with a time that is late
     /// by its downtime. With this method, the values that it has written since then still expire on time.

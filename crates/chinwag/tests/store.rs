@@ -815,6 +815,7 @@ fn expiring_map_tells_which_entries_are_overdue_and_recent() {
     let overdue = [1, 2, 3, 4].map(|floor| lifts.0.is_overdue(&floor, 1_000));
     let expiry = lifts.0.recent_expiry(Recent {
         written_from_ms: 500,
+        ttl_ms_max: 0,
         deadlines_from_ms: 500,
         now_ms: 1_000,
     });

@@ -58,25 +58,34 @@ pub trait TupleKey: Key + Sized {
 }
 
 /// Returns a range that has all keys with this first part. It can also have a few greater ones.
-///
-/// Keys compare as their bytes do, so the least key with a given prefix is that prefix followed by zeros.
 pub(super) fn prefix_range<K: Key>(first: &(impl Key + ?Sized)) -> (Bound<K>, Bound<K>) {
-    const ZEROS: [u8; 1_024] = [0; _];
-    let least = |bytes: &[u8]| K::decode(&mut &[bytes, &ZEROS].concat()[..]);
-
+    let start = least_with_prefix(first);
     let mut bytes = Vec::new();
     first.encode(&mut bytes);
-    let start = least(&bytes).expect("`with_prefix` needs a `Key::decode` that accepts zeros");
 
     // The range ends at the next greater prefix that decodes. Increment the last byte, or else an earlier
     // one.
     while let Some(last) = bytes.pop() {
-        let next = last.checked_add(1).and_then(|next| least(&[&bytes[..], &[next]].concat()));
+        let next =
+            last.checked_add(1).and_then(|next| least_after(&[&bytes[..], &[next]].concat()));
         if let Some(end) = next {
             return (Bound::Included(start), Bound::Excluded(end));
         }
     }
     (Bound::Included(start), Bound::Unbounded)
+}
+
+/// Returns the least key with this first part.
+pub(super) fn least_with_prefix<K: Key>(first: &(impl Key + ?Sized)) -> K {
+    let mut bytes = Vec::new();
+    first.encode(&mut bytes);
+    least_after(&bytes).expect("`with_prefix` needs a `Key::decode` that accepts zeros")
+}
+
+/// Keys compare as their bytes do, so the least key that begins with these bytes continues with zeros.
+fn least_after<K: Key>(bytes: &[u8]) -> Option<K> {
+    const ZEROS: [u8; 1_024] = [0; _];
+    K::decode(&mut &[bytes, &ZEROS].concat()[..])
 }
 
 /// Returns the size of an encoded key, in bytes.

@@ -309,7 +309,19 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     where
         K: TupleKey<First: Key>,
     {
-        self.range_keys((key::prefix_range::<K>(first).0, Bound::Unbounded))
+        self.range_keys(key::least_with_prefix::<K>(first)..)
+    }
+
+    /// Returns the keys whose first part is less than this one. It can panic like [`Table::with_prefix`].
+    #[doc(hidden)]
+    pub fn keys_before(
+        &self,
+        first: &K::First,
+    ) -> Box<dyn DoubleEndedIterator<Item = Cow<'_, K>> + '_>
+    where
+        K: TupleKey<First: Key>,
+    {
+        self.range_keys(..key::least_with_prefix::<K>(first))
     }
 
     /// Converts all rows, for a [migration](crate::service::MigrateFrom). Rows on disk are converted while

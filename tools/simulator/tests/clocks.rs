@@ -186,6 +186,86 @@ fn recent_value_expires_although_its_write_is_late() {
 }
 
 #[test]
+fn rate_limit_of_a_lone_member_outlasts_a_second_restart() {
+    for error_ms in [-9 * HOUR_MS, 9 * HOUR_MS] {
+        let site = Site::new();
+        site.reboot(1, error_ms, true);
+        site.update(count("limit", 20));
+
+        site.reboot(1, error_ms, true);
+        site.0.pass(10 * SECOND);
+        let before = site.reads(0, "limit");
+        site.0.pass(20 * SECOND);
+
+        assert_eq!((before, site.reads(0, "limit")), (Some(true), Some(false)), "{error_ms}");
+    }
+}
+
+#[test]
+fn rate_limit_of_a_lone_member_outlasts_late_updates() {
+    // The first two are retries, and the last has the time of another member.
+    for (lag_ms, wait_s) in [(20_000, 12), (40_000, 32), (9 * HOUR_MS as u64, 12)] {
+        let site = Site::new();
+        site.reboot(1, 9 * HOUR_MS, true);
+        site.0.pass(60 * SECOND);
+        site.update(count("limit", 20));
+        site.0.pass(15 * SECOND);
+        let time_ms = site.0.host(0).status().time_ms.unwrap() - lag_ms;
+        let period = site.0.host(0).state().durable.period_of(ReplicaId(0));
+        let update = first_update(9, Timestamp::zero(3), write("login", "here", Some(60_000)));
+
+        site.0.send_update(0, Update { time_ms, period, ..update });
+        site.0.pass(wait_s * SECOND);
+
+        let found = (site.reads(0, "limit"), site.stored("login")[0]);
+        assert_eq!(found, (Some(false), true), "{lag_ms}");
+    }
+}
+
+#[test]
+fn outvoted_member_does_not_store_its_own_time() {
+    let site = Site::new();
+    site.reboot(1, -9 * HOUR_MS, false);
+    site.0.isolate(&[0]);
+    site.0.pass(30 * SECOND);
+    site.reboot(1, -9 * HOUR_MS, true);
+
+    site.write("login", 60);
+    site.heal();
+
+    assert_eq!(site.stored("login"), [true; 3]);
+}
+
+#[test]
+fn deadlines_count_from_the_later_of_two_clocks_after_a_restart() {
+    let site = Site::new();
+    site.0.cluster().switch_off(ReplicaId(2));
+    site.reboot(300, -9 * HOUR_MS, false);
+    site.0.pass(15 * SECOND);
+    site.reboot(1, -9 * HOUR_MS, true);
+
+    site.write("login", 60);
+    site.0.cluster().switch_on(ReplicaId(2), 0);
+    site.heal();
+
+    assert_eq!(site.stored("login"), [true; 3]);
+}
+
+#[test]
+fn member_does_not_store_the_time_of_one_wrong_peer() {
+    let site = Site::new();
+    site.write("login", 100);
+    site.0.isolate(&[2]);
+    site.0.cluster().nodes[1].clock_error_ms = -9 * HOUR_MS;
+    site.0.pass(60 * SECOND);
+
+    site.reboot(1, 0, true);
+    site.0.pass(50 * SECOND);
+
+    assert!(!site.stored("login")[0]);
+}
+
+#[test]
 fn graceful_stop_loses_no_certain_time() {
     for uptime_s in [0, 3, 6] {
         let site = Site::new();
@@ -292,7 +372,7 @@ fn refused_read_reaches_a_distant_member_without_a_quorum() {
 #[test]
 fn refused_read_fails_before_its_timeout() {
     let site = Site::new();
-    site.write("login", 10);
+    site.write("login", 30);
     site.reboot(60, 0, true);
     site.0.pass(5 * SECOND);
     site.0.cluster().switch_off(ReplicaId(1));
@@ -349,6 +429,21 @@ fn member_goes_by_its_own_clock_if_its_only_peer_is_behind() {
     let result = site.0.client_of(0, 2 * SECOND).query(StoreQuery::Lookup("login".into()));
     assert!(matches!(result, Err(ClientError::Refused(Refusal::Overloaded))), "{result:?}");
     assert!(site.stored("login")[0]);
+}
+
+#[test]
+fn member_whose_only_peer_is_behind_ends_watches_of_overdue_values() {
+    let site = Site::new();
+    site.write("login", 20);
+    site.update(write("price", "3", None));
+    site.0.isolate(&[2]);
+    site.0.cluster().nodes[1].clock_error_ms = -9 * HOUR_MS;
+    site.reboot(1, 0, false);
+    let watches = ["login", "price"].map(|key| site.watch(0, key));
+
+    site.0.pass(25 * SECOND);
+
+    assert_eq!(watches.map(|watch| watch.failure()), [Some(Refusal::Overloaded), None]);
 }
 
 #[test]

@@ -5,9 +5,9 @@
 //!
 //! Until it has read one of these, its own clock is *unconfirmed*. It then removes values by its *certain
 //! time*: the last trusted time that it has stored, plus its uptime. A member that is cut off, and remembers
-//! no clock that agrees with its own, is in doubt too. In both cases, only the *recent* values, which it has
-//! written since the last update of another member, expire by the clock that gave them their deadlines,
-//! because an offset cancels out.
+//! no clock that agrees with its own, is in doubt too. In both cases, its clock may remove only *recent*
+//! values: those that it has written since the last update of another member, because an offset of the clock
+//! cancels out, and those that it has had for all of their time to live.
 //!
 //! A replica that is left with overdue values refuses the queries that would read them. If it hid these
 //! values instead, a client could overwrite live data that it believes to be absent.
@@ -15,7 +15,7 @@
 //! See `src/node/expiry.rs` for these decisions, and `maintenance.rs` for the code that runs a sweep.
 
 use super::{HostError, parts::HostParts, peers::Peers};
-use crate::{transport::TimeOfDay, wire::ClockReading};
+use crate::{storage::StoredTime, transport::TimeOfDay, wire::ClockReading};
 use chinwag_proto::{
     causal::ReplicaId,
     node::{CLOCK_TOLERANCE_MS, TrustedTime},
@@ -40,11 +40,15 @@ const USUAL_DELAY_MS: u64 = 2_000;
 /// Each sweep of recent values searches this far back again, because a write can arrive after its deadline.
 const RECENT_OVERLAP_MS: u64 = 2_000;
 
-/// How often a sweep searches all recent values while some are overdue, for writes that came even later.
+/// How often a sweep searches all recent values, for those from before the steady period, and for writes that
+/// came even later.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An update whose time is further behind the member's has not merely been retried.
 const RETRY_LAG_MAX_MS: u64 = 30_000;
+
+/// How long a replica waits for another one to remove its overdue values, before it counts as stuck.
+const REMOVAL_AWAITED_FOR: Duration = Duration::from_secs(3);
 
 /// How often a member stores its time. After a crash, its certain time is late by at most this much more than
 /// its downtime.
@@ -60,17 +64,19 @@ pub(super) struct Expiry {
     /// `None` until `Host::set_time_of_day` is first called.
     own_clock: Option<TimeOfDay>,
     peer_clocks: BTreeMap<ReplicaId, TimeOfDay>,
-    /// The stored time, advanced by the uptime.
-    certain_clock: Option<TimeOfDay>,
+    /// The times that the member has loaded or last stored.
+    stored: Option<StoredClocks>,
     started_at: Duration,
     sweep_at: Duration,
     store_at: Duration,
     steady: Option<SteadyPeriod>,
-    /// The time up to which the recent values are removed.
+    /// The time up to which the recent values are removed, or zero if the next sweep must search all.
     recent_swept_ms: u64,
     rescan_at: Duration,
     /// A time at which the replica has overdue values that it should have removed, as of the last sweep.
     overdue_ms: Option<u64>,
+    /// Since when each sweep has left such values, unless a backlog of its removals will reach them.
+    overdue_since: Option<Duration>,
     has_backlog: bool,
     /// True once a sweep since the start has left no overdue values.
     has_swept: bool,
@@ -80,10 +86,19 @@ pub(super) struct Expiry {
     has_reported_alone: bool,
 }
 
+/// The parts of a [`StoredTime`], which advance with the uptime.
+#[derive(Clone, Copy)]
+struct StoredClocks {
+    certain: TimeOfDay,
+    latest: TimeOfDay,
+}
+
 /// The period in which one clock has given the deadlines of all new values, and has not jumped ahead.
 #[derive(Clone, Copy)]
 struct SteadyPeriod {
     since: Duration,
+    /// The member has had every value with a time from before this period at least since then.
+    held_since: Duration,
     /// That clock, as of the last sweep.
     clock: TimeOfDay,
     /// By how much the earliest time that the member trusts is behind that clock.
@@ -105,8 +120,8 @@ pub(super) struct Sweep {
 
 impl Expiry {
     pub fn start(cx: &mut HostParts) -> Self {
-        let stored_ms = cx.journal.storage_mut().load_time();
-        Self { certain_clock: stored_ms.map(|ms| TimeOfDay::new(cx.now, ms)), ..Self::default() }
+        let stored = cx.journal.storage_mut().load_time();
+        Self { stored: stored.map(|time| StoredClocks::new(cx.now, time)), ..Self::default() }
     }
 
     pub fn set_clock(&mut self, now: Duration, time_ms: u64) {
@@ -134,10 +149,11 @@ impl Expiry {
         // A read replica sets no deadlines, and nothing checks its clock.
         let own_ms = self.own_clock.filter(|_| !cx.machine.node().is_read_replica())?.at(cx.now);
         if !self.is_confirmed(cx) {
-            let certain_ms = self.certain_clock.map_or(0, |clock| clock.at(cx.now));
+            let StoredTime { certain_ms, latest_ms } =
+                self.stored.map(|stored| stored.at(cx.now)).unwrap_or_default();
             // The member may have run for some time after it stored its time.
             let own_ms =
-                if own_ms < certain_ms { certain_ms + millis(STORE_INTERVAL) } else { own_ms };
+                if own_ms < latest_ms { latest_ms + millis(STORE_INTERVAL) } else { own_ms };
             return Some(cx.machine.node().unconfirmed_time(own_ms, certain_ms));
         }
 
@@ -168,7 +184,7 @@ impl Expiry {
         now.saturating_sub(self.started_at)
     }
 
-    /// Stores the time that has surely passed, if that is due or the member `is_stopping`.
+    /// Stores the time for the next start, if that is due or the member `is_stopping`.
     pub fn store_time(
         &mut self,
         cx: &mut HostParts,
@@ -176,18 +192,25 @@ impl Expiry {
         is_stopping: bool,
     ) -> Result<(), HostError> {
         // The only member has nothing but its own clock, and one that has never had a peer knows no time.
-        let is_known = !self.peer_clocks.is_empty() || self.certain_clock.is_some();
+        let is_known = !self.peer_clocks.is_empty() || self.stored.is_some();
         if (cx.now < self.store_at && !is_stopping) || !is_known || is_only_member(cx) {
             return Ok(());
         }
         let Some(time) = self.time(cx, peers) else { return Ok(()) };
-        let time_ms = match self.certain_clock {
-            Some(clock) if !self.is_confirmed(cx) => clock.at(cx.now),
-            _ => time.earliest_ms,
+        let TrustedTime { earliest_ms, latest_ms, .. } = time;
+        let time = match self.stored.map(|stored| stored.at(cx.now)) {
+            Some(stored) if !self.is_confirmed(cx) => stored,
+            // If two clocks disagree, the one that is behind must not replace what the member knew before.
+            Some(stored) => StoredTime {
+                certain_ms: stored.certain_ms.clamp(earliest_ms, latest_ms),
+                latest_ms,
+            },
+            None => StoredTime { certain_ms: earliest_ms, latest_ms },
         };
 
+        self.stored = Some(StoredClocks::new(cx.now, time));
         self.store_at = cx.now + STORE_INTERVAL;
-        Ok(cx.journal.storage_mut().store_time(time_ms)?)
+        Ok(cx.journal.storage_mut().store_time(time)?)
     }
 
     /// Logs once if the only member removes values, because no peer can check its clock.
@@ -221,13 +244,17 @@ impl Expiry {
         let delayed = |ms: u64| ms.saturating_sub(millis(delay));
 
         let cutoff_ms = delayed(time.earliest_ms);
-        let steady_for = self.steady_for(cx, time);
+        let steady = self.continue_steady_period(cx, time);
         let is_alone = !self.is_confirmed(cx) || reachable_peers(cx, peers).next().is_none();
         let recent = (is_alone && time.earliest_ms < time.latest_ms).then(|| {
-            let written_from_ms = time.latest_ms.saturating_sub(millis(steady_for));
             let now_ms = delayed(time.latest_ms);
             let swept_ms = self.recent_swept_ms.min(now_ms).saturating_sub(RECENT_OVERLAP_MS);
-            Recent { written_from_ms, deadlines_from_ms: swept_ms.max(written_from_ms), now_ms }
+            Recent {
+                written_from_ms: time.latest_ms.saturating_sub(millis(cx.now - steady.since)),
+                ttl_ms_max: millis(cx.now - steady.held_since),
+                deadlines_from_ms: swept_ms,
+                now_ms,
+            }
         });
 
         // The own clock counts, unless a majority says that it is wrong.
@@ -237,35 +264,39 @@ impl Expiry {
         Some(Sweep { cutoff_ms: Some(cutoff_ms), recent, overdue_ms })
     }
 
-    /// Returns for how long all new values have got their deadlines from the clock of the latest time.
-    fn steady_for(&mut self, cx: &HostParts, time: TrustedTime) -> Duration {
+    /// Returns the period in which all new values have got their deadlines from the clock of the latest time.
+    fn continue_steady_period(&mut self, cx: &HostParts, time: TrustedTime) -> SteadyPeriod {
         let value_ts = cx.machine.durable().value_ts();
         let foreign_updates = value_ts.weight() - u128::from(value_ts.get(cx.machine.node().id));
 
         // Another member's clock has given the deadlines of its updates. They can arrive before that member
         // counts as reachable. And after a jump ahead, the own values would expire early.
-        let mut since = cx.now;
+        let (mut since, mut held_since) = (cx.now, cx.now);
         if let Some(earlier) = self.steady
             && earlier.foreign_updates == foreign_updates
             && time.latest_ms <= earlier.clock.at(cx.now) + CLOCK_TOLERANCE_MS
         {
-            since = earlier.since;
+            (since, held_since) = (earlier.since, earlier.held_since);
         }
 
         let clock = TimeOfDay::new(cx.now, time.latest_ms);
         let doubt_ms = time.latest_ms - time.earliest_ms;
-        self.steady = Some(SteadyPeriod { since, clock, doubt_ms, foreign_updates });
-        cx.now - since
+        *self.steady.insert(SteadyPeriod { since, held_since, clock, doubt_ms, foreign_updates })
     }
 
     /// Notes the time of a client's update. If the client has it from another member's clock, the update must
     /// not count as recent, or its values would expire early by the difference.
     pub fn on_update(&mut self, now: Duration, time_ms: u64) {
-        let Some(steady) = self.steady else { return };
+        let Some(steady) = &mut self.steady else { return };
         let lag_ms = steady.clock.at(now).saturating_sub(time_ms);
+        if lag_ms <= (steady.doubt_ms / 2).min(RETRY_LAG_MAX_MS) {
+            return;
+        }
 
-        let looks_recent = lag_ms <= millis(now - steady.since);
-        if looks_recent && lag_ms > (steady.doubt_ms / 2).min(RETRY_LAG_MAX_MS) {
+        // Its time to live counts from now at the earliest. If its time lies within the steady period, it
+        // would also pass for a value of that period.
+        steady.held_since = now;
+        if lag_ms <= millis(now - steady.since) {
             self.steady = None;
         }
     }
@@ -281,12 +312,16 @@ impl Expiry {
         self.recent_swept_ms = sweep.recent.map_or(0, |recent| recent.now_ms);
     }
 
-    /// Notes whether this sweep has left values that should be gone.
+    /// Notes whether this sweep has left values that should be gone, and schedules the next full search.
     pub fn end_sweep(&mut self, now: Duration, sweep: Sweep, has_overdue: bool) {
+        let has_become_overdue = has_overdue && self.overdue_ms.is_none();
         self.overdue_ms = has_overdue.then_some(sweep.overdue_ms);
+        let will_remove = self.has_backlog && sweep.cutoff_ms >= Some(sweep.overdue_ms);
+        self.overdue_since =
+            (has_overdue && !will_remove).then(|| self.overdue_since.unwrap_or(now));
         self.has_swept |= !has_overdue && !self.has_backlog;
 
-        if has_overdue && now >= self.rescan_at {
+        if has_become_overdue || now >= self.rescan_at {
             self.rescan_at = now + RESCAN_INTERVAL;
             self.recent_swept_ms = 0;
         }
@@ -295,6 +330,11 @@ impl Expiry {
     /// Returns the time by which a query must not read overdue values, if the replica has any.
     pub fn overdue_ms(&self) -> Option<u64> {
         self.overdue_ms
+    }
+
+    /// Returns whether the replica has overdue values that nobody seems to remove, as when clocks disagree.
+    pub fn is_stuck(&self, now: Duration) -> bool {
+        self.overdue_since.is_some_and(|since| now >= since + REMOVAL_AWAITED_FOR)
     }
 
     /// Returns whether clients must wait, because they could read values that expired while the member was
@@ -307,6 +347,19 @@ impl Expiry {
     /// and rely on the event loop's regular `Input::Tick`.
     pub fn deadline(&self) -> Option<Duration> {
         self.has_backlog.then_some(self.sweep_at)
+    }
+}
+
+impl StoredClocks {
+    fn new(now: Duration, time: StoredTime) -> Self {
+        Self {
+            certain: TimeOfDay::new(now, time.certain_ms),
+            latest: TimeOfDay::new(now, time.latest_ms),
+        }
+    }
+
+    fn at(self, now: Duration) -> StoredTime {
+        StoredTime { certain_ms: self.certain.at(now), latest_ms: self.latest.at(now) }
     }
 }
 

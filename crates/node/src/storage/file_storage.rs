@@ -11,7 +11,7 @@
 //! | `journal.N` | batches, summaries, and zeros | appended to; a checkpoint begins the next one |
 //! | `summary` | a second copy of the checkpoint's summary and journal offset | after each checkpoint |
 //! | `stopped` | the summary and offset at the end of the journal | at a clean shutdown, and when idle |
-//! | `time` | a time of day that has passed; see `stored_time.rs` | every few seconds |
+//! | `time` | the last known time of day; see `stored_time.rs` | every few seconds |
 //! | `reserve` | zeros; see [`RESERVE`] | before an update, if it is missing |
 //!
 //! A checkpoint becomes durable atomically, together with the journal offset that it covers. Only then are

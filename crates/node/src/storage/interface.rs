@@ -3,7 +3,9 @@
 //! disk. The [parent module](super) defines *journal*, *batch*, *checkpoint* and *summary*.
 
 use crate::{
-    storage::{Checkpoint, Disk, checkpoint::read_root, disk::with_remedy, engine::MemoryRows},
+    storage::{
+        Checkpoint, Disk, StoredTime, checkpoint::read_root, disk::with_remedy, engine::MemoryRows,
+    },
     wire::{FreeSpace, StateError},
 };
 use chinwag_proto::{
@@ -57,13 +59,13 @@ pub trait Storage {
         Ok(())
     }
 
-    /// Stores a time of day that has surely passed, in milliseconds since 1970, unless the disk is full.
-    fn store_time(&mut self, time_ms: u64) -> Result<(), StorageError> {
-        self.scratch().map_or(Ok(()), |disk| super::stored_time::store(disk, time_ms))
+    /// Stores the time of day for the next start, unless the disk is full.
+    fn store_time(&mut self, time: StoredTime) -> Result<(), StorageError> {
+        self.scratch().map_or(Ok(()), |disk| super::stored_time::store(disk, time))
     }
 
     /// Returns the last time that [`Storage::store_time`] has stored, if it has survived.
-    fn load_time(&mut self) -> Option<u64> {
+    fn load_time(&mut self) -> Option<StoredTime> {
         self.scratch().and_then(super::stored_time::load)
     }
 
@@ -318,17 +320,17 @@ pub struct MemoryStorage {
     saved: SavedState,
     /// True between `begin_checkpoint` and `finish_checkpoint`.
     is_running: bool,
-    time_ms: Option<u64>,
+    time: Option<StoredTime>,
 }
 
 impl Storage for MemoryStorage {
-    fn store_time(&mut self, time_ms: u64) -> Result<(), StorageError> {
-        self.time_ms = Some(time_ms);
+    fn store_time(&mut self, time: StoredTime) -> Result<(), StorageError> {
+        self.time = Some(time);
         Ok(())
     }
 
-    fn load_time(&mut self) -> Option<u64> {
-        self.time_ms
+    fn load_time(&mut self) -> Option<StoredTime> {
+        self.time
     }
 
     fn load(&mut self) -> Result<SavedState, StorageError> {

@@ -66,6 +66,7 @@ pub use interface::{FORMAT_VERSION, MemoryStorage, REMEDY, SavedState, Storage, 
 pub use journal_reader::{FoundBatch, journal_name, journal_number};
 pub use progress::{Progress, no_progress};
 pub use snapshot_format::{ReadAt, SnapshotReader, SnapshotWriter};
+pub use stored_time::StoredTime;
 
 pub(crate) use frames::{Chain, FRAME_OVERHEAD, Frames};
 pub use identity::{HEADER_BYTES, Header};

@@ -2,7 +2,7 @@
 
 use crate::telemetry::{DiskMetrics, Metrics};
 use chinwag_node::{
-    storage::{Checkpoint, Disk, SavedState, Storage, StorageError},
+    storage::{Checkpoint, Disk, SavedState, Storage, StorageError, StoredTime},
     transport::Clock,
     wire::FreeSpace,
 };
@@ -65,8 +65,8 @@ impl<D: Storage, C: Clock> Storage for TimedStorage<D, C> {
         self.watched(|storage| storage.close(summary))
     }
 
-    fn store_time(&mut self, time_ms: u64) -> Result<(), StorageError> {
-        self.watched(|storage| storage.store_time(time_ms))
+    fn store_time(&mut self, time: StoredTime) -> Result<(), StorageError> {
+        self.watched(|storage| storage.store_time(time))
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), StorageError> {

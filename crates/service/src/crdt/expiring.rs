@@ -21,6 +21,10 @@ const EXPIRY_ROWS_MAX: usize = 200;
 /// An [`Expiry`] takes no more rows from a table once their keys add up to this size, in bytes.
 const EXPIRY_KEY_BYTES: usize = 32 << 10;
 
+/// How many of the latest deadlines before [`Recent::written_from_ms`] a search examines. After a long downtime,
+/// there can be millions, and nearly all of their rows must stay.
+const OLDER_ROWS_MAX: usize = 5_000;
+
 /// A deadline at or after this time, in milliseconds since 1970, means that the value never expires.
 pub(crate) const NEVER_MS: u64 = 1 << 63;
 
@@ -236,10 +240,13 @@ impl<T> Register<Timed<T>> {
         self.0.0.iter().any(|change| change.is_overdue(now_ms))
     }
 
-    /// Returns whether all overdue values are recent. An expiry cannot remove only some of them.
+    /// Returns whether `recent` selects all overdue values. An expiry cannot remove only some of them.
     pub(crate) fn is_recent(&self, recent: Recent) -> bool {
         let mut overdue = self.0.0.iter().filter(|change| change.is_overdue(recent.now_ms));
-        overdue.all(|change| change.time_ms >= recent.written_from_ms)
+        overdue.all(|change| {
+            change.time_ms >= recent.written_from_ms
+                || change.value.ttl_ms <= Some(recent.ttl_ms_max)
+        })
     }
 
     /// Removes the overdue values that the expiry has seen. A concurrent value must stay even if it is
@@ -308,8 +315,16 @@ impl<K: Key + Datum> Deadlines<K> {
             return keys;
         }
 
+        let mut from_ms = recent.deadlines_from_ms;
+        if from_ms < recent.written_from_ms
+            && let Some(row) =
+                self.rows.keys_before(&recent.written_from_ms).nth_back(OLDER_ROWS_MAX)
+        {
+            from_ms = from_ms.max(row.0 + 1);
+        }
+
         let mut encoded = Vec::new();
-        let rows = match recent.deadlines_from_ms {
+        let rows = match from_ms {
             0 => self.rows.range_keys(..),
             from_ms => self.rows.keys_from(&from_ms),
         };

@@ -243,6 +243,11 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         rows.any(|(_, row)| row.is_overdue(now_ms))
     }
 
+    /// Returns whether a key with this prefix has an overdue row, or `None` if many other keys have.
+    pub fn has_overdue_in_prefix(&self, prefix: &str, now_ms: u64) -> Option<bool> {
+        self.deadlines.has_overdue(now_ms, |(key, _)| key.starts_with(prefix))
+    }
+
     /// Removes the overdue values of a row.
     pub fn expire(
         &mut self,

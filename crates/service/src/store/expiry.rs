@@ -7,8 +7,12 @@ use super::{
     batch::ValueKind, counters::AdditionName,
 };
 use crate::crdt::{Expiry, Place};
-use chinwag_proto::service::{AppliedUpdate, Recent, Service};
+use chinwag_proto::service::{AppliedUpdate, Recent};
 use serde::{Deserialize, Serialize};
+
+/// How many keys of a watched prefix a replica searches for overdue values. It does so for each notification,
+/// as long as it has many overdue values that it cannot remove.
+const SEARCHED_KEYS_MAX: usize = 5_000;
 
 /// Identifies something that has expired under a key: its value, or one addition, element or field.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -75,13 +79,33 @@ impl Store {
             ) => in_page(page, Direction::Backward),
             // These come with their deadlines.
             StoreQuery::Parts(_) => false,
-            // A subscriber has all pages, which are too many to search. So try the most overdue values too.
-            StoreQuery::Changes(prefix) => {
-                let is_read = |op: StoreOp| Self::concerns(&op, query) == Some(true);
-                in_page(&Page { prefix: prefix.clone(), ..Page::default() }, Direction::Forward)
-                    || self.next_expiry(Recent::all(now_ms)).is_some_and(is_read)
-            }
+            // A subscriber has all pages.
+            StoreQuery::Changes(prefix) => self.has_overdue_in_prefix(prefix, now_ms),
         }
+    }
+
+    /// Returns whether a key with this prefix may have an overdue value. If both the overdue rows and the keys
+    /// are too many to search, it says yes.
+    fn has_overdue_in_prefix(&self, prefix: &str, now_ms: u64) -> bool {
+        let Collections { counters, sets, maps, lists } = &self.collections;
+        let by_deadlines = [
+            self.deadlines.has_overdue(now_ms, |key| key.starts_with(prefix)),
+            counters.has_overdue_in_prefix(prefix, now_ms),
+            sets.has_overdue_in_prefix(prefix, now_ms),
+            maps.has_overdue_in_prefix(prefix, now_ms),
+            lists.has_overdue_in_prefix(prefix, now_ms),
+        ];
+        if by_deadlines.contains(&Some(true)) {
+            return true;
+        }
+        if !by_deadlines.contains(&None) {
+            return false;
+        }
+
+        let page = Page { prefix: prefix.into(), ..Page::default() };
+        let mut rows = self.rows_in(&page, Direction::Forward);
+        let mut searched = rows.by_ref().take(SEARCHED_KEYS_MAX);
+        searched.any(|(key, row)| self.is_overdue(&key, &row, now_ms)) || rows.next().is_some()
     }
 
     fn is_overdue(&self, key: &str, row: &KeyRow, now_ms: u64) -> bool {

@@ -970,21 +970,63 @@ fn subscriber_reads_overdue_values_behind_a_backlog() {
 }
 
 #[test]
+fn subscriber_of_many_pages_reads_overdue_values_behind_a_backlog() {
+    let found = [(2_000, 999), (2_000, 1_000), (5_301, 999)].map(|(count, now_ms)| {
+        let store = filled(count, |number| {
+            let (prefix, ttl_ms) = match number {
+                ..=300 => ("other", Some(1)),
+                2_000 => ("watched", Some(1_000)),
+                _ => ("watched", None),
+            };
+            let key = format!("{prefix}/{number:040}");
+            StoreOp::Write { key, value: Blob::Text(String::new()), ttl_ms }
+        });
+        store.reads_overdue(&StoreQuery::Changes("watched/".into()), now_ms)
+    });
+
+    assert_eq!(found, [false, true, true]);
+}
+
+#[test]
 fn recent_expiry_spares_older_values_of_each_kind() {
     let text: Fill = |_| StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: None };
-    let recent = Recent { written_from_ms: 500, deadlines_from_ms: 500, now_ms: 1_000 };
     for fill in [text, add, insert, set_field, push] {
         let mut op = fill(1);
         *op.ttl_ms_mut().unwrap() = Some(100);
 
-        let expires = [499, 500].map(|time_ms| {
+        let expires = [(499, 99), (499, 100), (500, 99)].map(|(time_ms, ttl_ms_max)| {
             let mut store = Store::default();
             with_update(1, 0, &op, |update| store.apply(AppliedUpdate { time_ms, ..update }));
+            let recent = Recent { written_from_ms: 500, ttl_ms_max, ..Recent::all(1_000) };
             store.recent_expiry(recent).is_some()
         });
 
-        assert_eq!(expires, [false, true], "{op:?}");
+        assert_eq!(expires, [false, true, true], "{op:?}");
     }
+}
+
+#[test]
+fn recent_expiry_reads_only_the_newest_of_many_older_rows() {
+    let store = filled(20_000, |number| StoreOp::Write {
+        key: name(number),
+        value: Blob::Text(key()),
+        ttl_ms: Some(1_000 + number),
+    });
+    let (mut store, disk) = on_disk(&store);
+    let op = StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: Some(100) };
+    with_update(20_001, 20_000, &op, |update| {
+        store.apply(AppliedUpdate { time_ms: 20_000, ..update })
+    });
+    disk.reads.store(0, Relaxed);
+
+    let expiry = store.recent_expiry(Recent {
+        written_from_ms: 29_900,
+        ttl_ms_max: 100,
+        ..Recent::all(30_000)
+    });
+
+    assert_eq!(Store::keys_of_update(&expiry.unwrap()), [Keys::One(&key())]);
+    assert!(disk.reads.load(Relaxed) < 20_000, "{:?}", disk.reads);
 }
 
 #[test]
@@ -995,7 +1037,7 @@ fn recent_expiry_spares_an_older_concurrent_value() {
             StoreOp::Write { key: key(), value: Blob::Text(name(number)), ttl_ms: Some(ttl_ms) };
         with_update(number, 0, &op, |update| store.apply(AppliedUpdate { time_ms, ..update }));
     }
-    let recent = |now_ms| Recent { written_from_ms: 500, deadlines_from_ms: 500, now_ms };
+    let recent = |now_ms| Recent { written_from_ms: 500, ..Recent::all(now_ms) };
 
     let with_both_overdue = store.recent_expiry(recent(6_000));
     let expiry = store.recent_expiry(recent(1_000)).unwrap();

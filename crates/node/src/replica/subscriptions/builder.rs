@@ -151,8 +151,8 @@ impl<'a> NotificationBuilder<'a> {
             Cursor::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
                 return Due::Wait;
             }
-            // While the replica has contact, a subscriber that has its answer will soon hear of the removal.
-            _ if (matches!(from, Cursor::Session(_)) || self.shared.is_isolated())
+            // Normally, a subscriber that has its answer will soon hear of the removal.
+            _ if (matches!(from, Cursor::Session(_)) || self.shared.keeps_overdue())
                 && self.reads_overdue(query) =>
             {
                 return Due::Failed(Refusal::Overloaded);

@@ -80,6 +80,8 @@ pub(super) struct SharedState {
     is_isolated: AtomicBool,
     /// A time by which the replica has overdue values that it should have removed, or zero.
     overdue_ms: AtomicU64,
+    /// Whether nobody seems to remove these values.
+    is_stuck: AtomicBool,
 }
 
 /// Owns the notifications to which mailboxes refer, so that a slow subscriber holds no memory.
@@ -110,6 +112,7 @@ impl SharedState {
             departed: AtomicUsize::new(0),
             is_isolated: AtomicBool::new(false),
             overdue_ms: AtomicU64::new(0),
+            is_stuck: AtomicBool::new(false),
         }
     }
 
@@ -127,7 +130,13 @@ impl SharedState {
         Some(self.overdue_ms.load(Ordering::Relaxed)).filter(|ms| *ms > 0)
     }
 
-    pub fn set_overdue_ms(&self, overdue_ms: Option<u64>) {
+    /// Returns whether overdue values may stay for long. Otherwise their removal is on its way.
+    pub fn keeps_overdue(&self) -> bool {
+        self.is_isolated() || self.is_stuck.load(Ordering::Relaxed)
+    }
+
+    pub fn set_overdue(&self, overdue_ms: Option<u64>, is_stuck: bool) {
+        self.is_stuck.store(is_stuck, Ordering::Relaxed);
         self.overdue_ms.store(overdue_ms.unwrap_or(0), Ordering::Relaxed);
     }
 

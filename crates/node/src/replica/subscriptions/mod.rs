@@ -60,7 +60,7 @@ const FEED_KEPT_FOR: Duration = Duration::from_secs(300);
 /// advances only with a progress notification.
 const FEED_UPDATES_MIN: u64 = 4 * PROGRESS_INTERVAL_MIN;
 
-/// How often an isolated replica with overdue values looks for the subscribers that have them.
+/// How often a replica that keeps overdue values looks for the subscribers that have them.
 const OVERDUE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The subscribers of a replica.
@@ -203,12 +203,13 @@ impl Subscribers {
         });
     }
 
-    /// Sets the time by which the replica has overdue values that it should have removed, if it has any.
-    pub fn set_overdue(&mut self, now: Duration, overdue_ms: Option<u64>) {
-        self.shared.set_overdue_ms(overdue_ms);
+    /// Sets the time by which the replica has overdue values that it should have removed, if it has any, and
+    /// whether nobody seems to remove them.
+    pub fn set_overdue(&mut self, now: Duration, overdue_ms: Option<u64>, is_stuck: bool) {
+        self.shared.set_overdue(overdue_ms, is_stuck);
 
         // No update tells a group that its answer has expired. A poll is checked whenever it is renewed.
-        if overdue_ms.is_some() && self.shared.is_isolated() && now >= self.check_overdue_at {
+        if overdue_ms.is_some() && self.shared.keeps_overdue() && now >= self.check_overdue_at {
             self.check_overdue_at = now + OVERDUE_CHECK_INTERVAL;
             self.groups.wake_all(self.feed.reached());
         }
