@@ -102,7 +102,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 3
           resources:
-            # docs/reference/limits.md#memory gives the measurements.
+            # docs/reference/limits.md#memory says how much to plan for.
             requests: { cpu: 100m, memory: 256Mi }
             limits: { memory: 1Gi }
           securityContext:
