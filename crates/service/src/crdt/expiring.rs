@@ -21,8 +21,8 @@ const EXPIRY_ROWS_MAX: usize = 200;
 /// An [`Expiry`] takes no more rows from a table once their keys add up to this size, in bytes.
 const EXPIRY_KEY_BYTES: usize = 32 << 10;
 
-/// How many of the latest deadlines before [`Recent::written_from_ms`] a search examines. After a long downtime,
-/// there can be millions, and nearly all of their rows must stay.
+/// How many of the latest deadlines before [`Recent::written_from_ms`] a search examines. After a long
+/// downtime, there can be millions, and nearly all of their rows must stay.
 const OLDER_ROWS_MAX: usize = 5_000;
 
 /// A deadline at or after this time, in milliseconds since 1970, means that the value never expires.

@@ -84,8 +84,8 @@ impl Store {
         }
     }
 
-    /// Returns whether a key with this prefix may have an overdue value. If both the overdue rows and the keys
-    /// are too many to search, it says yes.
+    /// Returns whether a key with this prefix may have an overdue value. If both the overdue rows and the
+    /// keys are too many to search, it says yes.
     fn has_overdue_in_prefix(&self, prefix: &str, now_ms: u64) -> bool {
         let Collections { counters, sets, maps, lists } = &self.collections;
         let by_deadlines = [
