@@ -1095,6 +1095,19 @@ async def lock_that_is_confirmed_late_lasts(site, key):
     await lock.release()
 
 
+@scenario(rust="lease.rs tests this case", command_line="lease.rs tests this case")
+async def free_lock_is_taken_although_its_place_has_expired(site, key):
+    client = await site.client(0, timeout=LONG)
+    await client.values(key)
+    delays = iter([12])
+    client.doors[0].before_reply = lambda: asyncio.sleep(next(delays, 0))
+
+    lock = await client.lock(key, ttl=LONG, wait=0)
+
+    await lock.put(key + "guarded", "in time")
+    await lock.release()
+
+
 @scenario()
 async def lease_outlasts_a_cut_of_its_first_server(site, key):
     holder, neighbour = await site.client(0, 1, 2), await site.client(0)

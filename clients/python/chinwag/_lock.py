@@ -228,18 +228,19 @@ class AsyncLock(AsyncWrites):
                 queue = await self._queue(requests)
                 if queue and queue[0] != self.holder and monotonic() >= end:
                     raise LockHeld("lock_held", f"{queue[0]} holds the lock {self.key!r}: wait longer")
+
+                is_free = not queue or queue[0] == self.holder
+                if is_free and self._remaining() < self._ttl / 2 and not has_refreshed:
+                    # The confirmation was late, so the lease has ended, or could before its first renewal.
+                    has_refreshed = True
+                    continue
                 if self.holder not in queue or self._remaining() <= 0:
                     return False
                 self._backoff = PAUSE
 
                 if queue[0] == self.holder:
-                    if self._remaining() >= self._ttl / 2 or has_refreshed:
-                        is_certain = bool(joined.outcome) or self._copies == 1
-                        return is_certain or await self._confirm_fence(requests)
-
-                    # The confirmation was late, so the lease could end before its first renewal.
-                    has_refreshed = True
-                    continue
+                    is_certain = bool(joined.outcome) or self._copies == 1
+                    return is_certain or await self._confirm_fence(requests)
 
                 await watch.wait(queue.index(self.holder), min(renew_at, end))
 

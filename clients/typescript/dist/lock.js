@@ -175,12 +175,13 @@ export class Lease {
         this.#place = place;
         if (place > 0)
             return "taken";
+        const isFree = place === 0 || queue.length === 0;
+        if (isFree && this.#remainingMs() < this.#ttlMs / 2 && !this.#wasConfirmedLate) {
+            // The lease has ended, or could before its first renewal, so renew it before the caller relies on it.
+            this.#wasConfirmedLate = true;
+            return this.#tryToAcquire(signal);
+        }
         if (place === 0) {
-            if (this.#remainingMs() < this.#ttlMs / 2 && !this.#wasConfirmedLate) {
-                // The lease could end before its first renewal, so renew it before the caller relies on it.
-                this.#wasConfirmedLate = true;
-                return this.#tryToAcquire(signal);
-            }
             const hasFence = this.#isFenceCertain || (await this.#confirmFence(options));
             if (hasFence && this.#remainingMs() > 0)
                 return "held";
