@@ -1099,8 +1099,12 @@ async def lock_that_is_confirmed_late_lasts(site, key):
 async def free_lock_is_taken_although_its_place_has_expired(site, key):
     client = await site.client(0, timeout=LONG)
     await client.values(key)
-    delays = iter([12])
-    client.doors[0].before_reply = lambda: asyncio.sleep(next(delays, 0))
+    delays = iter([13])
+
+    async def delay_the_reply(_):
+        client.doors[0].before_reply = lambda: asyncio.sleep(next(delays, 0))
+
+    client.doors[0].before_update = delay_the_reply
 
     lock = await client.lock(key, ttl=LONG, wait=0)
 
