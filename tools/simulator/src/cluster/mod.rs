@@ -165,6 +165,7 @@ impl<C: Checker> Cluster<C> {
             maintenance: plan.is_end_to_end().then_some(Maintenance {
                 audit_s: plan.settings.audit_s as u32,
                 backlog: NonZeroU64::new(plan.settings.backlog),
+                retry_window_s: 1 + 8 * plan.settings.delay_ms / 1_000,
             }),
             adjust: |_| {},
         };

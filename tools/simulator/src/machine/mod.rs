@@ -152,8 +152,11 @@ pub struct Maintenance {
     /// The interval of audits, in which members compare their values, in seconds. Zero turns them off.
     pub audit_s: u32,
     /// How many records members keep for an absent member. If this is set, the retry window, after which
-    /// request identifiers can expire, also shrinks to one second.
+    /// request identifiers can expire, also shrinks to `retry_window_s`.
     pub backlog: Option<NonZeroU64>,
+    /// The short retry window, in seconds. It must outlast a renewal, or the cluster would do nothing else:
+    /// with periods of two updates, the renewals themselves end the next period.
+    pub retry_window_s: u64,
 }
 
 impl ClusterConfig {
@@ -214,8 +217,8 @@ impl ClusterConfig {
         replica.gossip_batch = self.batch;
         replica.audit_interval_s = self.maintenance.map_or(0, |maintenance| maintenance.audit_s);
         replica.backlog_records_max = self.maintenance.and_then(|maintenance| maintenance.backlog);
-        if replica.backlog_records_max.is_some() {
-            replica.retry_window_s = NonZeroU64::new(1);
+        if let Some(Maintenance { backlog: Some(_), retry_window_s, .. }) = self.maintenance {
+            replica.retry_window_s = NonZeroU64::new(retry_window_s);
             replica.period_updates_min = NonZeroU64::new(2);
         }
         replica.durability.ack_replicas = Some(self.ack_replicas);
