@@ -37,6 +37,9 @@ def choose(page, key, words):
 def answer(page, question, button):
     page.wait("document.getElementById('confirm').open && " + says("#question", question))
     page.click(button)
+    # The dialog reports its end in a later task, and until then the form ignores clicks.
+    if button == "#no":
+        page.wait("!document.getElementById('delete').disabled")
 
 
 def text(page, where):
