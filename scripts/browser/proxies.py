@@ -432,14 +432,19 @@ def balancer_during_a_cut(servers, balancer, disk, page):
 
 def balancer_with_full_disks(balancer, disk, watch):
     """`watch` has seen the key `old`, and has been idle since."""
-    until(lambda: balancer.statuses("GET", "/v1/kv/old") == {200})
+    # After this value, each journal has room for a deletion, but not for a megabyte.
+    assert balancer.send("PUT", "/v1/kv/new", "x" * 100_000).status == 200
+    until(lambda: balancer.statuses("GET", "/v1/kv/old") | balancer.statuses("GET", "/v1/kv/new") == {200})
 
+    # The members share this disk, so one could take the reserve that another has released for itself.
+    for reserve in Path(disk).glob("*/reserve"):
+        reserve.unlink()
     try:
         Path(disk, "filler").write_bytes(bytes(64 << 20))
     except OSError as error:
         assert error.errno == errno.ENOSPC, error
     # A member notices its full disk only when it writes.
-    until(lambda: balancer.statuses("PUT", "/v1/kv/new", "x" * 100_000) == {507})
+    assert balancer.statuses("PUT", "/v1/kv/new", "x" * (1 << 20)) == {507}
     until(lambda: "'ready' has no server available" in balancer.log())
 
     assert balancer.statuses("GET", "/v1/kv/old") == {200}
