@@ -42,7 +42,7 @@ impl Failure {
     }
 
     pub fn no_space() -> Self {
-        Self::useless("the disk is full. It needs room for twice the data")
+        Self::useless("the disk is full. It needs more than twice the size of a backup")
     }
 }
 
