@@ -17,3 +17,4 @@ mod types;
 mod values;
 mod versions;
 mod watch;
+mod watch_memory;

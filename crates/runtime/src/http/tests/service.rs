@@ -1,7 +1,7 @@
 //! Tests updates, queries, sessions and idempotency keys over HTTP, with a user-defined service.
 
 use super::{
-    common::{Cluster, begin, open_to_all, read_until},
+    common::{Cluster, begin, open_to_all, read_until, wait_until},
     credentials::{Files, bearer},
 };
 use chinwag_proto::{
@@ -177,6 +177,23 @@ fn keyed_write_with_a_ttl_needs_a_new_token() {
     assert_eq!(statuses, [428, 428, 200, 428]);
 }
 
+/// With `session_required`, the client would change its token, although an earlier attempt may have used it.
+#[test]
+fn keyed_write_needs_a_token_with_its_context() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let old = cluster.ask(0, "GET session", &[], "").session;
+    cluster.ask(0, "PUT kv/door", &[], "open");
+    let read = cluster.ask(0, "GET kv/door", &[], "");
+    let put = format!("PUT kv/door?context={}", read.header("chinwag-context"));
+
+    let [refused, done] = [old, read.session].map(|token| {
+        cluster.ask(0, &put, &[("Idempotency-Key", "k"), ("Chinwag-Session", &token)], "shut")
+    });
+
+    assert_eq!((refused.status, &refused.body["code"]), (503, &json!("dependency_unavailable")));
+    assert_eq!(done.status, 200, "{done:?}");
+}
+
 /// Sends a checked put on a new connection. Returns the code of its error, or `None` after a success.
 ///
 /// For the key `relayed`, it names another client address, as if a proxy had passed the request on.
@@ -233,6 +250,30 @@ fn checked_put_needs_the_right_to_read() {
     assert_eq!(codes, ["session_required", "session_required", "token_outdated"]);
 }
 
+/// On a slow machine, the wait for the context can end an attempt first, so the test repeats each write.
+#[test]
+fn write_with_a_context_gets_a_suitable_token() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+    let old = cluster.ask(0, "GET kv/door", &[], "").session;
+    cluster.ask(0, "PUT kv/door", &[], "open");
+    let read = cluster.ask(0, "GET kv/door", &[], "");
+    let path = format!("door?context={}", read.header("chinwag-context"));
+    let gets_token = |parameters: &str, token: (&str, &str)| {
+        let headers = [("Idempotency-Key", "k"), token];
+        let reply = cluster.ask(0, &format!("PUT kv/{path}{parameters}"), &headers, "shut");
+        reply.body["code"] == "session_required"
+    };
+
+    let cookie = format!("chinwag-api-1={old}");
+    wait_until("a write with a cookie gets a token", || gets_token("", ("Cookie", &cookie)));
+    wait_until("a write with a TTL gets a token", || {
+        gets_token("&ttl_ms=60000", ("Chinwag-Session", &old))
+    });
+    wait_until("a checked put gets a token", || {
+        checked_put(&cluster, &path, &old, "").unwrap() == "session_required"
+    });
+}
+
 #[test]
 fn retry_of_a_checked_put_has_the_same_age() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
@@ -261,6 +302,57 @@ fn reply_has_a_decision_that_differs_from_the_request() {
 
     let found = replies.map(|reply| (reply.status, reply.body.get("outcome").cloned()));
     assert_eq!(found, [(200, None), (200, Some(op("10")))]);
+}
+
+#[test]
+fn only_an_ordered_update_has_a_position() {
+    let cluster = cluster(1);
+    let ordered = json!({ "Enter": { "account": LIMITED_ACCOUNT.to_string(), "amount": "1" } });
+    let position = |op: String| {
+        let reply = cluster.ask(0, "POST update", &[], &op);
+        assert_eq!(reply.status, 200, "{reply:?}");
+        Some(reply.body.get("position")?.as_str().unwrap().parse::<u64>().unwrap())
+    };
+
+    let [first, causal, second] =
+        [ordered.to_string(), enter(1), ordered.to_string()].map(position);
+
+    assert!(first.unwrap() < second.unwrap());
+    assert_eq!(causal, None);
+}
+
+/// A service whose decision cannot be written as JSON, because the keys of its map are pairs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+struct Seats;
+
+impl Service for Seats {
+    const NAME: &'static str = "seats";
+    type Op = BTreeMap<(u8, u8), u8>;
+    type Query = u8;
+    type Answer = u8;
+
+    fn apply(&mut self, _: AppliedUpdate<'_, Self::Op>) {}
+
+    fn order(_: &Self::Op) -> Order {
+        Order::Forced
+    }
+
+    fn decide(&self, _: &[Self::Op], _: &Self::Op) -> Self::Op {
+        BTreeMap::from([((0, 0), 1)])
+    }
+
+    fn answer(&self, _: &u8) -> u8 {
+        0
+    }
+}
+
+#[test]
+fn update_succeeds_without_its_unwritable_outcome() {
+    let cluster = Cluster::start::<Seats>(1, &open_to_all());
+
+    let reply = cluster.ask(0, "POST update", &[], "{}");
+
+    assert_eq!((reply.status, reply.body.get("outcome")), (200, None), "{reply:?}");
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! Tests watches, which deliver changes as server-sent events.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
+use crate::http::watch_events::End;
+use chinwag_node::client::ClientError;
+use chinwag_proto::Refusal;
 use chinwag_service::store::Store;
 use serde_json::{Value, json};
 use std::{
@@ -14,11 +17,21 @@ fn events(
     at: usize,
     what: &str,
 ) -> impl Iterator<Item = (String, Value)> + use<> {
+    events_with_cookie(cluster, at, what, "")
+}
+
+fn events_with_cookie(
+    cluster: &Cluster,
+    at: usize,
+    what: &str,
+    cookie: &str,
+) -> impl Iterator<Item = (String, Value)> + use<> {
     let agent = ureq::Agent::config_builder()
         .timeout_recv_body(Some(Duration::from_secs(60)))
         .build()
         .new_agent();
-    let response = agent.get(format!("{}/watch?{what}", cluster.urls[at])).call().unwrap();
+    let request = agent.get(format!("{}/watch?{what}", cluster.urls[at]));
+    let response = request.header("Cookie", cookie).call().unwrap();
 
     let lines = BufReader::new(response.into_body().into_reader()).lines();
     let mut fields = lines.map(Result::unwrap).filter_map(|line| {
@@ -157,6 +170,56 @@ fn one_watch_follows_several_keys() {
         ["", "key=a&prefix=b", "prefix=a&prefix=b", "changes=b", "query=%7B%22keys%22:%7B%7D%7D"]
     {
         assert_eq!(cluster.ask(0, &format!("GET watch?{wrong}"), &[], "").status, 400, "{wrong}");
+    }
+}
+
+/// A new session has no token, and a browser may have lost one in a burst. Without a catch-up, gossip can
+/// still be faster than the watch, so the test has several rounds.
+#[test]
+fn watch_without_all_tokens_catches_up_first() {
+    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    let after_burst =
+        format!("chinwag-api-burst={}", cluster.ask(0, "GET session", &[], "").session);
+
+    for (round, cookie) in ["", &after_burst].repeat(4).into_iter().enumerate() {
+        assert_eq!(cluster.ask(0, &format!("PUT kv/{round}"), &[], "open").status, 200);
+        let mut watch = events_with_cookie(&cluster, 1, &format!("key={round}"), cookie);
+
+        let (_, event) = watch.next().unwrap();
+        assert_eq!(event["answer"], json!({ "values": [{ "text": "open" }] }), "{round}");
+    }
+}
+
+/// The watch would otherwise stay silent, and its client would not try another server.
+#[test]
+fn replica_refuses_to_watch_from_unreachable_updates() {
+    let mut cluster = Cluster::start::<Store>(2, &open_to_all());
+    // A new replica takes updates only after its peers have answered.
+    for at in [0, 1] {
+        assert_eq!(cluster.ask(at, "PUT kv/door", &[], "open").status, 200);
+    }
+    cluster.stop(0);
+    drop(cluster.reopen::<Store>(0));
+    let token = cluster.ask(1, "PUT kv/door", &[], "shut").session;
+    cluster.stop(1);
+    drop(cluster.reopen::<Store>(1));
+    cluster.restart_with_api::<Store>(0, &open_to_all());
+
+    let reply = cluster.ask(0, "GET watch?key=door", &[("Chinwag-Session", &token)], "");
+
+    assert_eq!((reply.status, &reply.body["code"]), (503, &json!("dependency_unreachable")));
+}
+
+/// After the event `failed`, a client would not try another server.
+#[test]
+fn transient_error_only_interrupts_a_watch() {
+    let errors = [
+        ClientError::SessionLost { may_take_effect: false },
+        ClientError::Refused(Refusal::Overloaded),
+    ];
+
+    for text in errors.map(|error| End::from(error).text()) {
+        assert!(text.starts_with(": "), "{text}");
     }
 }
 

@@ -110,6 +110,20 @@ impl Cluster {
 
     /// Starts a stopped replica again, without an API.
     pub fn restart<S: Service>(&mut self, at: usize) {
+        let server = self.reopen::<S>(at);
+        thread::spawn(|| server.run());
+    }
+
+    /// Starts a stopped replica again, with an API at a new URL.
+    pub fn restart_with_api<S: Service>(&mut self, at: usize, settings: &Settings) {
+        let server = self.reopen::<S>(at);
+        let replica = Some((server.erased.in_process(), server.erased.subscriptions()));
+        thread::spawn(|| server.run());
+        self.urls[at] = serve::<S>(&self.configs[at], settings, replica);
+    }
+
+    /// Waits until a replica has stopped, and returns a new server for it, which does not run yet.
+    pub fn reopen<S: Service>(&mut self, at: usize) -> Server<S> {
         let mut server = None;
         wait_until("the replica has stopped", || {
             server = Server::<S>::start(self.configs[at].clone(), ServerOptions::default()).ok();
@@ -117,7 +131,7 @@ impl Cluster {
         });
         let server = server.unwrap();
         self.stop[at] = server.stop_flag();
-        thread::spawn(|| server.run());
+        server
     }
 
     /// Starts a gateway, and returns its number for [`Cluster::ask`].
