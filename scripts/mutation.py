@@ -2,7 +2,8 @@
 
 Compiles a copy of the workspace in which conditions and steps are behind switches. Without options, fails unless the
 models of the default `check-all` take each condition of the protocol and the store both ways, apart from those in
-models/large/catalogue/one_sided.txt. The store's sequences, which a test runs, count as one more model.
+models/large/catalogue/one_sided.txt. The store's sequences and the search of its members, which tests run, count as
+two more models.
 
 With --changed or --test, the tests take the place of the models, and the switches can be in any crate. The script
 then fails unless some test notices each switch.
@@ -102,11 +103,21 @@ pub mod mistake {
 
 JUDGE = """//! Searches the models on standard input, each with its bound, up to the first violation.
 use chinwag_model_catalogue::{catalogue::CATALOGUE, model::{ExpectedVerdict, Tier}, model_checker::{Options, Tables}};
-use chinwag_model_catalogue::{pairs::PAIRS, store::sequences, system::{System, search}};
+use chinwag_model_catalogue::{pairs::PAIRS, store::{members, sequences}, system::{System, search}};
 use chinwag_models::seeded_bugs::Variant;
 use chinwag_proto::mistake::{ACTIVE, REACHED};
 use std::sync::{Arc, atomic::Ordering::Relaxed};
 const SEQUENCES: &str = "store-sequences";
+const MEMBERS: &str = "store-members";
+fn check_store(name: &str) -> Result<(), String> {
+    if name == SEQUENCES {
+        return sequences::check(None);
+    }
+    let late = members::kinds(None).late;
+    let prefix = members::Scope { late, ..members::counter(&[0, 0], None) };
+    let scopes = [members::kinds(None), members::counter(&[0, 0], Some(members::Event::Restart)), prefix];
+    scopes.iter().try_for_each(|scope| members::check(scope, None).map(drop))
+}
 fn print_search(seconds: f64, name: &str, states: u64) {
     let reached: Vec<_> = (0..REACHED.len()).filter(|id| REACHED[*id].swap(false, Relaxed)).collect();
     println!("[{seconds}, {name:?}, {states}, {reached:?}]");
@@ -115,16 +126,16 @@ fn main() {
     let models: Vec<_> = CATALOGUE.iter().chain(PAIRS.iter()).collect();
     let Some(switch) = std::env::args().nth(1) else {
         let judged = models.iter().filter(|m| m.tier() == Tier::Default && m.expected == ExpectedVerdict::Holds);
-        println!("{SEQUENCES}");
+        println!("{SEQUENCES} {MEMBERS}");
         return judged.for_each(|model| println!("{}", model.name));
     };
     ACTIVE.store(switch.parse().unwrap_or(usize::MAX), Relaxed);
     for line in std::io::stdin().lines().map(Result::unwrap) {
         let (name, states) = line.split_once(' ').unwrap();
-        if name == SEQUENCES {
+        if name == SEQUENCES || name == MEMBERS {
             let started = std::time::Instant::now();
-            if sequences::check(None).is_err() {
-                return println!("found by {name}: the store differs from the reference store");
+            if let Err(difference) = check_store(name) {
+                return println!("found by {name}: {difference}");
             }
             print_search(started.elapsed().as_secs_f64(), name, 0);
             continue;

@@ -409,6 +409,8 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Store(StoreBug::CausalConditions) => killed("lease-release", "a lock has one holder at each position");
     "tests conditions without the rest of the proposal", "the value has all earlier updates",
         {} on Store(StoreBug::IgnoresEarlierBatches) => killed("versions", "the store acts as a plain sequential store");
+    "decides behind a removal", "the removal leaves other elements",
+        {} on Store(StoreBug::NeverPostpones) => killed("conditions-removal", "the store acts as a plain sequential store");
     "renews the lease of another holder", "the key is still there",
         {} on Store(StoreBug::IgnoresHolder) => killed("lease-competing", "a lock has one holder at each position");
     "takes the guarded write of a waiter", "the lock has a queue",
@@ -626,7 +628,6 @@ pub const BUGS: &[Bug] = bugs! {
     "admits every update", {} on Store(StoreBug::AdmitsEverything) => test;
     "judges a kind before the dependencies", {} on Store(StoreBug::AdmitsBeforeDependencies) => test;
     "grants a batch on another kind", {} on Store(StoreBug::DecidesWithoutKinds) => test;
-    "decides behind a removal", {} on Store(StoreBug::NeverPostpones) => test;
     "forgets the floor in a restart", {} on Store(StoreBug::ForgetsFloor) => test;
     "guards only long counters", {} on Store(StoreBug::GuardsOnlyLongCounters) => test;
     "settles without an absent member", {} on Store(StoreBug::SettlesWithoutAbsent) => test;

@@ -169,7 +169,7 @@ pub const REQUIRED: &[(&[&str], &[&str])] = &[
     (&["expiry-twice"], &[KEY_EXPIRES]),
     (&["expiry-many"], &["an update is applied"]),
     (&["expiry-periods"], &[EXPIRED]),
-    (&["conditions"], &[DECLINED]),
+    (&["conditions", "conditions-removal"], &[DECLINED]),
     (&["bank-naive"], &[CLIENT_MESSAGE, ORDERS_DIFFER]),
     (&["mesh"], &[ORDERS_DIFFER, DISCARDED, APPLIED_EVERYWHERE]),
     (&["blocked-forever"], &[UPDATE_WAITS, DISCARDED, IDENTIFIER_DROPPED]),

@@ -1,43 +1,8 @@
 //! Searches what the store's members admit: no collection write destroys a value, and every sum is exact.
 
-use chinwag_model_catalogue::store::members::{self, Event, KEY, Scope, Step};
+use chinwag_model_catalogue::store::members::{self, Event, KEY, Scope, Step, counter, kinds};
 use chinwag_models::seeded_bugs::{DriverBug, Variant};
 use chinwag_service::store::StoreOp;
-
-fn add(amount: i64) -> StoreOp {
-    StoreOp::Add { key: KEY.into(), amount, ttl_ms: None }
-}
-
-/// A session writes a text, and then tries a counter and a set, while another client deletes what it has
-/// read.
-fn kinds(event: Option<Event>) -> Scope {
-    let put = StoreOp::Put { key: KEY.into(), value: "x".into() };
-    let insert = StoreOp::Insert { key: KEY.into(), element: "e".into(), ttl_ms: None };
-    Scope {
-        members: 2,
-        writes: [put, add(1), insert].map(|op| (op, None)).into(),
-        is_session: true,
-        late: Some(StoreOp::DeletePrefix(KEY.into())),
-        floors: 0,
-        counter_rows: 1,
-        event,
-        first_steps: Vec::new(),
-    }
-}
-
-/// These members each take an addition, while another client deletes what it has read.
-fn counter(receivers: &[usize], event: Option<Event>) -> Scope {
-    Scope {
-        members: receivers.iter().fold(2, |members, at| members.max(at + 1)),
-        writes: (0..).zip(receivers).map(|(bit, at)| (add(1 << bit), Some(*at))).collect(),
-        is_session: false,
-        late: Some(StoreOp::Delete(KEY.into())),
-        floors: 2,
-        counter_rows: 1,
-        event,
-        first_steps: Vec::new(),
-    }
-}
 
 #[track_caller]
 fn assert_passes(scope: &Scope) {

@@ -449,6 +449,7 @@ pub const CATALOGUE: &[Model] = &[
     store::LEASE_CRASH,
     store::VERSIONS,
     store::CONDITIONS,
+    store::CONDITIONS_REMOVAL,
     store::BATCHES,
     store::BATCHES_SENT_TWICE,
     store::REPLACING_WRITE,

@@ -217,6 +217,16 @@ pub const CONDITIONS: Model = Model {
     ..VERSIONS
 };
 
+/// The leader cannot tell whether a removal empties its set before it has applied it. So it must leave the
+/// third batch for its next proposal.
+pub const CONDITIONS_REMOVAL: Model = Model {
+    name: "conditions-removal",
+    purpose: "a condition behind the removal of a set's last element",
+    service: ServiceKind::Store(&[CreateSet, EmptySet, Create]),
+    expected_size: (1_004, 18),
+    ..VERSIONS
+};
+
 /// The first client's second put can pass its check, or fail it because of the other client's value.
 pub const CHECKED: Model = Model {
     name: "checked",

@@ -503,7 +503,7 @@ impl<'a> ConsensusStep<'a> {
 
         let Some(records) = self.fresh().map(|fresh| &fresh.records) else { return true };
         let Some(first) = records.first() else { return false };
-        let expected: Vec<_> = match self.request(first.update.id) {
+        let mut expected: Vec<_> = match self.request(first.update.id) {
             Some(asked) if !is_immediate(asked) => {
                 in_turn.into_iter().take_while(|next| !is_immediate(next)).collect()
             }
@@ -513,6 +513,15 @@ impl<'a> ConsensusStep<'a> {
             }
             Some(_) | None => return true,
         };
+
+        // The proposal ends before an update that the service cannot decide behind its earlier ones.
+        let must_wait = |at: &usize| {
+            let mut earlier = records.iter().take(*at);
+            earlier.any(|earlier| Application::must_follow(&expected[*at].op, &earlier.update.op))
+        };
+        if let Some(at) = (0..expected.len()).find(must_wait) {
+            expected.truncate(at);
+        }
 
         let limits = self.step.node.limits;
         let is_full = records.len() == expected.len().min(limits.ordered_batch)

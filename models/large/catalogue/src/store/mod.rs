@@ -71,6 +71,10 @@ pub enum StoreAction {
     Create,
     /// Writes [`SETTING`] if it has the version of the model's first update.
     ReplaceFirstVersion,
+    /// Makes [`SETTING`] a set with one element, if it is absent.
+    CreateSet,
+    /// Removes that element, if [`SETTING`] is present.
+    EmptySet,
     /// Writes more keys that expire than one expiry can remove.
     WriteManyExpiring,
     /// Writes both keys of [`PAIR`].
@@ -128,6 +132,12 @@ impl StoreUpdate {
                 let is_first = Condition::Version { key: SETTING.into(), any_of };
                 batch(vec![is_first], vec![write(SETTING, "on", None)])
             }
+            StoreAction::CreateSet => {
+                StoreOp::Insert { key: SETTING.into(), element: "e".into(), ttl_ms: None }
+                    .only_if(Condition::Absent(SETTING.into()))
+            }
+            StoreAction::EmptySet => StoreOp::Remove { key: SETTING.into(), element: "e".into() }
+                .only_if(Condition::Present(SETTING.into())),
             StoreAction::WriteManyExpiring => sequences::large_expiring_batch(),
             StoreAction::WritePair => batch(Vec::new(), both()),
             StoreAction::WritePairIfAbsent => {

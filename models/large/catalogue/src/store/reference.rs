@@ -12,7 +12,7 @@
 
 use chinwag_proto::{
     causal::{ReplicaId, RequestId, Timestamp},
-    service::{AppliedUpdate, Service, Timeout},
+    service::{AppliedUpdate, Keys, Recent, Service, Timeout},
 };
 use chinwag_service::{
     crdt::{Expiry, Place},
@@ -144,24 +144,94 @@ impl ReferenceStore {
     pub fn check(&mut self, store: &Store) -> Result<(), String> {
         self.check_values(store)?;
 
-        let writes =
-            || self.keys.iter().flat_map(|(key, all)| all.iter().map(move |write| (key, write)));
-        let leases: BTreeSet<_> = writes().filter_map(|(_, write)| write.lease()).collect();
+        let leases: BTreeSet<_> = self.writes().filter_map(|(_, write)| write.lease()).collect();
         ensure!(store.timeouts().iter().eq(&leases), "has other timeouts than {leases:?}");
 
-        let deadlines: BTreeSet<_> = writes().filter_map(|(_, write)| write.deadline_ms).collect();
-        for now_ms in deadlines.iter().flat_map(|ms| [ms - 1, *ms]).chain([u64::MAX]) {
-            let overdue = writes().filter(|(_, write)| write.is_overdue(now_ms));
-            let due: BTreeSet<_> = overdue.map(|(key, _)| key.as_str()).collect();
-
-            let expiry = store.expiry(now_ms);
-            let keys = expiry.iter().flat_map(Store::keys_of_update);
-            let listed: BTreeSet<_> = keys.map(|key| key.prefix()).collect();
-            let is_correct =
-                listed.is_subset(&due) && listed.len() == due.len().min(EXPIRY_KEYS_MAX);
-            ensure!(is_correct, "makes the expiry {expiry:?} at {now_ms} ms");
+        for now_ms in self.times_around_deadlines() {
+            self.check_expiry(store.expiry(now_ms), Recent::all(now_ms))?;
         }
         Ok(())
+    }
+
+    /// Checks what a replica that doubts its clock removes, and which reads it refuses.
+    pub fn check_overdue(&self, store: &Store) -> Result<(), String> {
+        let mut starts = BTreeSet::new();
+        let mut lives = BTreeSet::new();
+        for (_, write) in self.writes() {
+            starts.extend([write.time_ms(), write.time_ms() + 1]);
+            lives.extend(write.life_ms().into_iter().flat_map(|ms| [ms - 1, ms]));
+        }
+
+        for now_ms in self.times_around_deadlines() {
+            for &written_from_ms in &starts {
+                for &ttl_ms_max in &lives {
+                    let recent = Recent { written_from_ms, ttl_ms_max, ..Recent::all(now_ms) };
+                    self.check_expiry(store.recent_expiry(recent), recent)?;
+                }
+            }
+            self.check_overdue_reads(store, now_ms)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that an expiry names the keys with a row whose overdue writes are all selected by `recent`.
+    fn check_expiry(&self, expiry: Option<StoreOp>, recent: Recent) -> Result<(), String> {
+        let mut due = BTreeSet::new();
+        for (key, writes) in &self.keys {
+            let overdue = || writes.iter().filter(|write| write.is_overdue(recent.now_ms));
+            let is_kept = |write: &Write| {
+                overdue().any(|other| other.shares_row(write) && !other.is_recent(recent))
+            };
+            if !overdue().all(is_kept) {
+                due.insert(key.as_str());
+            }
+        }
+
+        let keys = expiry.iter().flat_map(Store::keys_of_update);
+        let listed: BTreeSet<_> = keys.map(|key| key.prefix()).collect();
+        let is_correct = listed.is_subset(&due) && listed.len() == due.len().min(EXPIRY_KEYS_MAX);
+        ensure!(is_correct, "makes the expiry {expiry:?} for {recent:?}");
+        Ok(())
+    }
+
+    /// Checks that a read of a key, a listing and a watch notice the overdue writes that they would show, and
+    /// none of other keys.
+    fn check_overdue_reads(&self, store: &Store, now_ms: u64) -> Result<(), String> {
+        let overdue: Vec<_> = self.writes().filter(|(_, write)| write.is_overdue(now_ms)).collect();
+
+        for key in self.keys.keys().map(String::as_str).chain(["absent"]) {
+            let page = Page { prefix: key.into(), ..Page::default() };
+            for (query, keys) in [
+                (StoreQuery::Lookup(key.into()), Keys::One(key)),
+                (StoreQuery::Keys(page), Keys::Prefix(key)),
+                (StoreQuery::Changes(key.into()), Keys::Prefix(key)),
+            ] {
+                let mut own = overdue.iter().filter(|(key, _)| keys.contains(key));
+                if store.reads_overdue(&query, now_ms) {
+                    ensure!(own.next().is_some(), "refuses {query:?} at {now_ms} ms");
+                } else {
+                    let shows_one = own.any(|(key, write)| self.is_shown(key, write));
+                    ensure!(!shows_one, "answers {query:?} at {now_ms} ms");
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether an answer has this write. It has all texts, but only the latest write of an element.
+    fn is_shown(&self, key: &str, write: &Write) -> bool {
+        let hides = |other: &Write| other.shares_row(write) && other.rank > write.rank;
+        matches!(write.entry, Entry::Whole(_)) || !self.keys[key].iter().any(hides)
+    }
+
+    /// Returns each deadline, the time just before it, and the end of time.
+    fn times_around_deadlines(&self) -> BTreeSet<u64> {
+        let deadlines = self.writes().filter_map(|(_, write)| write.deadline_ms);
+        deadlines.flat_map(|ms| [ms - 1, ms]).chain([u64::MAX]).collect()
+    }
+
+    fn writes(&self) -> impl Iterator<Item = (&String, &Write)> {
+        self.keys.iter().flat_map(|(key, all)| all.iter().map(move |write| (key, write)))
     }
 
     /// Compares only the values and the versions.
@@ -369,6 +439,33 @@ impl Write {
 
     fn is_overdue(&self, now_ms: u64) -> bool {
         self.deadline_ms.is_some_and(|deadline_ms| deadline_ms <= now_ms)
+    }
+
+    fn is_recent(&self, recent: Recent) -> bool {
+        self.time_ms() >= recent.written_from_ms
+            || self.life_ms().is_some_and(|ms| ms <= recent.ttl_ms_max)
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.rank.0
+    }
+
+    /// Returns the time from the write to its deadline.
+    fn life_ms(&self) -> Option<u64> {
+        Some(self.deadline_ms? - self.time_ms())
+    }
+
+    /// Returns whether the real store keeps two writes of a key in one row, whose overdue writes expire
+    /// together.
+    fn shares_row(&self, other: &Self) -> bool {
+        match (&self.entry, &other.entry) {
+            (Entry::Whole(_), Entry::Whole(_)) => true,
+            (Entry::Addition(_), Entry::Addition(_)) => {
+                self.id == other.id && self.deadline_ms == other.deadline_ms
+            }
+            (Entry::Field { name, .. }, Entry::Field { name: other, .. }) => name == other,
+            (entry, other) => entry == other,
+        }
     }
 }
 

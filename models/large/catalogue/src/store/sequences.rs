@@ -20,8 +20,8 @@ use chinwag_service::{
     crdt::{Expiring, Expiry, Field, Place},
     dynamic::ValueDigest,
     store::{
-        Blob, Condition, ElementPage, FOLD_AFTER_MS, Page, ReadContext, Store, StoreOp, StoreQuery,
-        Version,
+        Blob, Condition, ElementPage, FOLD_AFTER_MS, Page, PagedQuery, ReadContext, Store, StoreOp,
+        StoreQuery, Version,
     },
 };
 
@@ -187,6 +187,7 @@ fn check_expiry(start: &Run) -> Result<(), String> {
         |ttl_ms| StoreOp::Push { key: KEY.into(), value: "x".into(), ttl_ms },
     ];
 
+    let check_both = |run: &Run| run.check_overdue().and_then(|()| run.check_leftovers());
     for kind in kinds {
         let any = [
             Step::Next(kind(Some(2_000))),
@@ -196,14 +197,30 @@ fn check_expiry(start: &Run) -> Result<(), String> {
             Step::RaceWithExpiry(kind(Some(1_000))),
             Step::Expiry(1_600),
         ];
-        start.search(&[&any[..4], &any, &any, &any[4..]], &Run::check_leftovers)?;
+        start.search(&[&any[..4], &any, &any, &any[4..]], &check_both)?;
     }
 
     let expiry = [Step::Expiry(2_500)];
-    start.search(
-        &[&[Step::Next(large_expiring_batch())], &expiry, &expiry, &expiry],
-        &Run::check_leftovers,
-    )
+    start
+        .search(&[&[Step::Next(large_expiring_batch())], &expiry, &expiry, &expiry], &check_both)?;
+
+    // Keys side by side, of which only some expire. The store searches the large set in another way.
+    let insert = |key: &str, element: usize, ttl_ms| StoreOp::Insert {
+        key: key.into(),
+        element: element.to_string(),
+        ttl_ms,
+    };
+    let neighbours = [
+        insert(KEY, 0, None),
+        insert(KEY, 0, Some(2_000)),
+        insert("ab", 0, Some(1_000)),
+        write("b", "x", Some(1_500)),
+    ];
+    let any = steps(&neighbours, &[Step::Next, Step::Concurrent]);
+    start.search(&[&any, &any], &Run::check_overdue)?;
+
+    let large = batch((0..=200).map(|element| insert("c", element, Some(2_000))).collect());
+    start.search(&[&[Step::Next(large)], &any[2..3]], &Run::check_overdue)
 }
 
 /// Converts an expiry of the store's texts to that of an [`Expiring`] map.
@@ -241,7 +258,10 @@ fn check_locks(start: &Run) -> Result<(), String> {
         check_after(run, &[])?;
         check_after(run, &[StoreOp::Remove { key: KEY.into(), element: "e".into() }])?;
         let mut earlier = requests.iter().chain(&others).map(|op| [run.store.decide(&[], op)]);
-        earlier.try_for_each(|so_far| check_after(run, &so_far))
+        earlier.try_for_each(|so_far| check_after(run, &so_far))?;
+
+        run.check_decisions(&[run.store.decide(&[], &lock("bob", None))])?;
+        run.check_decisions(&[run.store.decide(&[], &unlock("ann"))])
     })
 }
 
@@ -276,7 +296,11 @@ fn check_small_steps(mut start: Run, causal: &[StoreOp]) -> Result<(), String> {
     counter.search(&[&first], &Run::check_has_seen_enough)?;
     start.search(&[&first], &Run::check_has_seen_enough)?;
     counter.search(&[&first, &first], &Run::check_garbage_collection)?;
-    start.search(&[&first[..6], &later], &Run::check_garbage_collection)
+    start.search(&[&first[..6], &later], &Run::check_garbage_collection)?;
+
+    // A row then has one write that the deletion has seen, and one that survives.
+    let concurrent = steps(causal, &[Step::Concurrent]);
+    start.search(&[&first[..3], &concurrent], &Run::check_garbage_collection)
 }
 
 /// Deletes prefixes that are nested, begin alike or are unrelated, before earlier rows are freed.
@@ -452,7 +476,12 @@ impl Run {
         let others = [
             compare_and_set(None, None),
             compare_and_set(Some("x"), None),
+            StoreOp::CompareAndSet { key: "b".into(), expected: None, value: None },
+            batch(Vec::new()).only_if(is_holder("ann")),
+            batch(vec![insert.clone(), insert.clone()]).only_if(Condition::Absent("c".into())),
             insert.only_if(Condition::Absent("c".into())),
+            batch(vec![write(KEY, "x", None), write("b", "x", None)])
+                .only_if(Condition::Absent("c".into())),
         ];
 
         let reference = self.reference.after(so_far);
@@ -505,6 +534,7 @@ impl Run {
             StoreQuery::Read(vec![KEY.into(), "ab".into()]),
             StoreQuery::Elements(ElementPage { key: KEY.into(), ..ElementPage::default() }),
             StoreQuery::Element { key: KEY.into(), name: "e".into() },
+            StoreQuery::Backward(PagedQuery::Keys(Page::default())),
         ];
         let observe = |store: &Store| queries.each_ref().map(|query| store.answer(query));
         let digest = |store: &Store| ValueDigest::compute(store, &self.seen).ok();
@@ -518,6 +548,10 @@ impl Run {
 
         self.check_decisions(&[])?;
         self.check_leftovers()
+    }
+
+    fn check_overdue(&self) -> Result<(), String> {
+        self.reference.check_overdue(&self.store)
     }
 
     /// Deletes all keys, after which no table may have a row.
