@@ -584,6 +584,11 @@ impl Service for Store {
     }
 
     fn decide(&self, so_far: &[StoreOp], op: &StoreOp) -> StoreOp {
+        // `admits` judges causal updates, and `check` demands that they pass here unchanged.
+        if Self::order(op) == Order::Causal {
+            return op.clone();
+        }
+
         let conditions = match op {
             StoreOp::Batch { conditions, .. } => &conditions[..],
             StoreOp::CompareAndSet { key, expected: None, .. } => &[Condition::Absent(key.clone())],
