@@ -1,3 +1,4 @@
+/// <reference types="node" preserve="true" />
 import type { IncomingMessage, ServerResponse } from "node:http";
 export type Callback = (error?: unknown, result?: unknown) => void;
 export type Middleware = (request: SessionRequest, response: ServerResponse, next: Callback) => void;
