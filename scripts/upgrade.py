@@ -195,6 +195,8 @@ def main(servers, old_program, new_program, *old_clients):
     try:
         wait_for_progress(writers)
         old.run("backup", backup)
+        # Operators upgrade the machine that takes their backups first.
+        new.run("backup", f"{backup}.early")
         processes = []
         for replica in replicas:
             processes.append(upgrade(servers, replica, new, writers))
@@ -226,6 +228,7 @@ def main(servers, old_program, new_program, *old_clients):
     for replica in replicas:
         verify(replica, expected)
     new.run("verify", backup)
+    new.run("verify", f"{backup}.early")
     until(lambda: new.call("doctor").returncode == 0)
 
     # Without a new number, the old program must still read what the new one writes.

@@ -6,8 +6,9 @@ use chinwag_proto::{
     causal::{ClientId, LogRecord, ReplicaId, RequestId, Serial, Timestamp, Update},
     membership::Membership,
     node::{DurableState, Input, ReplicaNode, ReplicaState},
-    service::Request,
+    service::{Admittance, Request},
 };
+use chinwag_service::store::{Store, StoreOp};
 
 /// Creates an update that two replicas have recorded, because the first reply was lost.
 fn recorded_twice() -> (Cluster, usize, RequestId) {
@@ -64,6 +65,26 @@ fn reply_to_a_copy_covers_all_records() {
     let reply = cluster.network.iter().find(|p| p.is("update reply")).expect("a reply");
     assert_eq!(reply.message, Message::UpdateReply { id, ts: ts([1, 1, 0]), decided: None });
     assert_eq!(cluster.events.len(), events_before);
+}
+
+/// A refusal would tell the client that the addition had no effect, and the client could add a second time.
+#[test]
+fn service_cannot_refuse_a_copy_of_a_recorded_update() {
+    let update = |client, op| {
+        let id = RequestId::in_model(client, 0);
+        Update::<Store> { id, period: 0, acknowledged: id.serial, prev: ts([0, 0]), op, time_ms: 0 }
+    };
+    let add = |client| update(client, StoreOp::Add { key: "k".into(), amount: 1, ttl_ms: None });
+    let put = update(1, StoreOp::Put { key: "k".into(), value: "text".into() });
+    let node = ReplicaNode::new(rm(0), Membership::new(2));
+    let mut fx = Effects::default();
+    let mut state = node.start(DurableState::empty(2), &mut fx);
+
+    node.on_update(&mut state, add(0), &mut fx);
+    node.on_update(&mut state, put, &mut fx);
+
+    assert_eq!(node.admits(&state.durable, &add(0)).unwrap(), Admittance::Yes);
+    assert_eq!(node.admits(&state.durable, &add(2)).unwrap(), Admittance::No);
 }
 
 /// Creates rm0 with an empty state, as if it had lost its disk. The tests cannot use a `Cluster` for this,
