@@ -37,7 +37,7 @@ SIZES = {
     "counted_requests": (500, 10), "keys": ([10**4, 10**5, 10**6, 10**7], [2000]),
     "large_mib": (1024, 4), "limit_data_mib": (10240, 4), "limit_mib": (512, 512), "churn_keys": (10**6, 2000),
     "idle_s": (40, 0), "backlog": (10**7, 2000), "kills": (200, 2), "power": (0, 0), "sessions": (10**7, 3000),
-    "expiring_keys": (10**6, 200), "ttl_s": (300, 2), "fill_clients": (512, 8),
+    "expiring_keys": (10**6, 200), "ttl_s": (300, 2), "fill_clients": (512, 8), "watches": (10**4, 200),
     "processes": (16, 2), "few_keys": (1000, 20), "etcd_keys_max": (10**6, 2000),
     "mixed_s": (3600, 6), "mixed_rate": (10, 1),
     "web_rounds": (7, 1), "web_warm_up_tours": (50, 1), "web_rtt_ms": (100, 4),
