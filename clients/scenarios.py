@@ -1269,6 +1269,9 @@ class Follower:
         self._site, self._selection = site, selection
         self._has_cursor, self._events = False, []
 
+    def __repr__(self):
+        return f"{self.name}, after these events: {self._events[-8:]}"
+
     async def start(self, tasks):
         client = await self._site.client(0, timeout=LONG)
         self.door = client.doors[0]
@@ -1289,7 +1292,7 @@ class Follower:
             return await self._watch.items() == expected
 
         expected = {key: values for key, values in items.items() if self._watches(key)}
-        with waiting_for(lambda: f"the copy of {self.name}, after these events: {self._events[-8:]}"):
+        with waiting_for(lambda: f"the copy of {self!r}"):
             await until(is_equal)
 
     def _watches(self, key):
@@ -1354,7 +1357,7 @@ async def every_shape_of_response_under_constant_writes(site, key, views):
 
     async def all_meet(shape, meanwhile=lambda: asyncio.sleep(0.1)):
         def missing():
-            return [follower.name for follower in followers if shape not in follower.shapes]
+            return [follower for follower in followers if shape not in follower.shapes]
 
         with waiting_for(lambda: f"{shape} in {missing()}"):
             while missing():

@@ -336,9 +336,10 @@ impl Session {
     /// Fails the operations that have timed out, retries unanswered requests, and probes response times.
     pub fn handle_timeout(&mut self, now: Duration) {
         // Deadlines come before retries, because a further copy of an update can make its outcome unknown.
-        let Split { requests, mut cx, .. } = self.split(now);
+        let Split { requests, subscription, mut cx } = self.split(now);
         requests.advance(&mut cx);
         requests.dispatcher_mut().on_timeout(&mut cx);
+        subscription.on_timeout(&cx);
 
         if self.probe_deadline().is_some_and(|deadline| deadline <= now) {
             self.replicas.probe(now);

@@ -109,6 +109,8 @@ struct Attempt {
     receiver: Receiver,
     began_at: Duration,
     deadline: Duration,
+    /// Set only by [`Subscription::on_timeout`], because the links are not measured at any other time.
+    has_timed_out: bool,
 }
 
 /// The replica that an [`Attempt`] has selected, or the reason why there is none.
@@ -268,7 +270,7 @@ impl Subscription {
         self.notifications.pop_front()
     }
 
-    /// Returns when to call [`Subscription::advance`]. `None` while no operation waits.
+    /// Returns when to call [`Subscription::on_timeout`]. `None` while no operation waits.
     pub fn deadline(&self) -> Option<Duration> {
         if self.waiting.is_empty() {
             return None;
@@ -278,6 +280,15 @@ impl Subscription {
             Some(attempt) => Some(attempt.deadline),
             // The subscription was replaced while an operation was waiting, so its first poll is due.
             None => Some(Duration::ZERO),
+        }
+    }
+
+    /// Judges whether the current attempt has timed out. Call [`Subscription::advance`] afterwards.
+    pub fn on_timeout(&mut self, cx: &SessionParts<'_>) {
+        if !self.waiting.is_empty()
+            && let Some(PollState { attempt: Some(attempt), .. }) = &mut self.state
+        {
+            attempt.has_timed_out = attempt.check_timeout(cx);
         }
     }
 
@@ -492,13 +503,13 @@ impl PollState {
             return Err(ClientError::Refused(reason));
         }
 
-        if let Some(attempt) = &mut self.attempt {
+        if let Some(attempt) = &self.attempt {
             let receiver = attempt.receiver;
             if receiver == Receiver::AwaitsNearest && !cx.replicas.is_searching_nearest() {
                 // The poll can be sent at last. Nothing has failed.
                 return Ok(self.begin_attempt(cx));
             }
-            if !attempt.check_timeout(cx) {
+            if !attempt.has_timed_out {
                 return Ok(Step::KeepWaiting);
             }
             self.on_timeout(cx, receiver)?;
@@ -560,7 +571,7 @@ impl PollState {
     fn begin_attempt(&mut self, cx: &mut SessionParts<'_>) -> Step {
         let receiver = select_receiver(cx.replicas);
         let deadline = cx.now + poll_timeout(cx);
-        self.attempt = Some(Attempt { receiver, began_at: cx.now, deadline });
+        self.attempt = Some(Attempt { receiver, began_at: cx.now, deadline, has_timed_out: false });
 
         let needs_statuses = match receiver {
             Receiver::Replica(_) => false,

@@ -286,6 +286,50 @@ fn poll_at_a_busy_replica_is_not_repeated() {
     assert_eq!(polls, [1, 0]);
 }
 
+/// Returns a session whose poll has had one timeout, while a large reply was on its way.
+fn session_with_a_poll_in_transit() -> (Session, OperationId) {
+    let mut session = session(Some(1));
+    session.subscribe(&total(), Since::Now).unwrap();
+    let wait = session.submit(START, Operation::AwaitNotification).unwrap();
+    transmits(&mut session);
+
+    session.measure_links(|_| Some(Link { is_receiving: true, ..Link::default() }));
+    session.handle_timeout(session.next_deadline().unwrap());
+    assert!(transmits(&mut session).is_empty());
+    (session, wait)
+}
+
+/// The links are measured only before a timeout. A deadline that moved with each wait would never be reached,
+/// and the subscriber would stay at a dead replica.
+#[test]
+fn short_waits_do_not_postpone_the_timeout_of_a_poll() {
+    let (mut session, wait) = session_with_a_poll_in_transit();
+    let deadline = session.next_deadline().unwrap();
+
+    let now = deadline - Duration::from_millis(1);
+    session.cancel(now, wait);
+    session.submit(now, Operation::AwaitNotification).unwrap();
+
+    assert_eq!(session.next_deadline(), Some(deadline));
+}
+
+#[test]
+fn overdue_poll_is_judged_by_a_new_measurement() {
+    let polls = [true, false].map(|is_receiving| {
+        let (mut session, wait) = session_with_a_poll_in_transit();
+        let now = session.next_deadline().unwrap() + TIMEOUT;
+        session.cancel(START, wait);
+        session.submit(now, Operation::AwaitNotification).unwrap();
+        assert!(session.next_deadline().unwrap() <= now);
+
+        session.measure_links(|_| Some(Link { is_receiving, ..Link::default() }));
+        session.handle_timeout(now);
+        transmits(&mut session).len()
+    });
+
+    assert_eq!(polls, [0, 1]);
+}
+
 #[test]
 fn permanently_refused_abandoned_update_blocks_nothing() {
     let (mut session, id) = session_with_abandoned_update();
