@@ -5,9 +5,9 @@ use chinwag_models::{
     Transcript,
     clusters::{CLUSTERS, Cluster, Feature},
     compact::quiet_states,
-    folded::count_covered_states,
+    folded::{Doubt, count_covered_states},
     model::{ClusterModel, Form},
-    search::{Outcome, search},
+    search::{Obstacle, Outcome, search},
     seeded_bugs::{
         Variant,
         causal::{BUGS, Effect},
@@ -246,6 +246,15 @@ fn exit_code(cluster: &Cluster, options: &[&str]) -> Option<i32> {
     command.args(options).output().unwrap().status.code()
 }
 
+/// Returns why the folded form gives no verdict, if it gives none.
+fn doubt(cluster: Cluster, variant: Variant) -> Option<Doubt> {
+    let model = ClusterModel { form: Form::Folded, ..ClusterModel::new(cluster, variant) };
+    match search(&model).outcome {
+        Outcome::Unfinished(Obstacle::Doubt(doubt)) => Some(doubt),
+        _ => None,
+    }
+}
+
 proptest! {
     #[test]
     #[ignore = "slow: searches hundreds of clusters"]
@@ -254,14 +263,32 @@ proptest! {
         let verdict = exit_code(&cluster, &["--plain", limit]);
         prop_assume!(!matches!(verdict, Some(2 | 3)));
 
-        let [plain, compact] = quiet_states(&ClusterModel::new(cluster, Variant::CORRECT));
-        prop_assert!(plain == compact);
-        let [all, covered] = count_covered_states(&ClusterModel::new(cluster, Variant::CORRECT));
-        prop_assert_eq!(all, covered);
-        prop_assert_eq!([verdict, exit_code(&cluster, &[])], [Some(0); 2]);
+        let [of_plain, of_compact] = quiet_states(&ClusterModel::new(cluster, Variant::CORRECT));
+        prop_assert!(of_plain == of_compact);
+        prop_assert_eq!(verdict, Some(0));
 
-        let bug = format!("--seeded-bug={}", BUGS[bug].0);
-        let verdict = exit_code(&cluster, &["--plain", limit, &bug]);
-        prop_assert!(verdict == Some(3) || verdict == exit_code(&cluster, &[&bug]), "{}", bug);
+        // One-way links do not shrink the folded form, so it can reach its limits where the others do not.
+        let by_default = exit_code(&cluster, &[]);
+        if by_default != Some(3) || doubt(cluster, Variant::CORRECT) != Some(Doubt::TooLarge) {
+            let [all, covered] = count_covered_states(&ClusterModel::new(cluster, Variant::CORRECT));
+            prop_assert_eq!(all, covered);
+            prop_assert_eq!(by_default, Some(0));
+        }
+
+        let (bug, _) = BUGS[bug];
+        let option = format!("--seeded-bug={bug}");
+        let verdict = exit_code(&cluster, &["--plain", limit, &option]);
+        if verdict == Some(3) {
+            return Ok(());
+        }
+
+        let by_default = exit_code(&cluster, &[&option]);
+        if by_default != verdict {
+            // The folded form covers more runs, so it may doubt a pass. The compact one must still agree.
+            let bounded = search(&compact(cluster, Variant::with_bug(bug)));
+            prop_assert_eq!([verdict, by_default], [Some(0), Some(3)], "{}", bug);
+            prop_assert!(matches!(bounded.outcome, Outcome::Holds), "{}", bug);
+            prop_assert!(doubt(cluster, Variant::with_bug(bug)).is_some(), "{}", bug);
+        }
     }
 }
