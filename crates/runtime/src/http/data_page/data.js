@@ -91,8 +91,8 @@ function describe(value) {
   }
   if (kind === 'too_large') return ['', `too large for the table, about ${count(Number(content), 'byte')}`];
   if (kind === 'bytes') {
-    const bytes = atob(content);
-    const hex = [...bytes.slice(0, BYTES_SHOWN_MAX)].map((byte) => byte.charCodeAt(0).toString(16).padStart(2, '0'));
+    const bytes = Uint8Array.fromBase64(content);
+    const hex = [...bytes.slice(0, BYTES_SHOWN_MAX)].map((byte) => byte.toString(16).padStart(2, '0'));
     return [hex.join(' ') + (bytes.length > hex.length ? ' …' : ''), count(bytes.length, 'byte')];
   }
   // Quotes show where an element ends, even if it is empty or has a line break.
