@@ -55,7 +55,7 @@ export function checkOptions(options, ...names) {
 export function checkText(value, name) {
     if (typeof value !== "string")
         throw invalid(name, value, "a text");
-    if (/\p{Surrogate}/u.test(value))
+    if (!value.isWellFormed())
         throw invalid(name, value, "Unicode without half of a surrogate pair");
     return value;
 }

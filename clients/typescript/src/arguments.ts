@@ -62,7 +62,7 @@ export function checkOptions<T extends object>(options: T, ...names: (keyof type
 
 export function checkText(value: unknown, name: string): string {
   if (typeof value !== "string") throw invalid(name, value, "a text");
-  if (/\p{Surrogate}/u.test(value)) throw invalid(name, value, "Unicode without half of a surrogate pair");
+  if (!value.isWellFormed()) throw invalid(name, value, "Unicode without half of a surrogate pair");
   return value;
 }
 
