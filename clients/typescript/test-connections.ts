@@ -169,17 +169,40 @@ test("writes behind an overloaded one fail as overloaded", LIMIT, async (context
   await reads;
 });
 
-test("only a write that was sent is in doubt", LIMIT, async (context) => {
+/**
+ * Stops the client's timers, so that a busy machine causes no timeout. Returns a function that lets `LONG_MS`
+ * pass at once.
+ */
+function stopTimers({ mock }: TestContext): () => void {
+  mock.timers.enable({ apis: ["setTimeout"] });
+
+  return () => {
+    const realNow = performance.now.bind(performance);
+    mock.method(performance, "now", () => realNow() + LONG_MS);
+    mock.timers.tick(LONG_MS);
+    mock.timers.reset();
+  };
+}
+
+test("a write that was sent is in doubt", LIMIT, async (context) => {
   const server = await FakeServer.start(context);
-  const client = new Client(server.url);
-  const start = (key: string) => client.withSession("", { timeoutMs: 500 }).put(key, "value");
+  const timeOut = stopTimers(context);
 
-  await assert.rejects(start("slow"), { name: "OutcomeUnknownError" });
+  const write = new Client(server.url, { timeoutMs: LONG_MS }).put("slow", "value");
+  await server.until(() => server.held.length > 0);
+  timeOut();
+
+  await assert.rejects(write, { name: "OutcomeUnknownError" });
   assert.equal(server.updates.length, 1);
+});
 
-  // The token for the update is the last response of the server.
+test("a write that has only got its token is not in doubt", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
   server.stopsAfterResponse = true;
-  await assert.rejects(start("key"), { name: "UnavailableError", mayTakeEffect: false });
+
+  const write = new Client(server.url, { timeoutMs: 500 }).put("key", "value");
+
+  await assert.rejects(write, { name: "UnavailableError", mayTakeEffect: false });
 });
 
 test("the timeout of a later handshake hides no failed one", LIMIT, async (context) => {
@@ -199,10 +222,12 @@ test("a handshake offers only HTTP/1.1", LIMIT, async (context) => {
   context.after(() => server.close());
   await once(server.listen(0, "127.0.0.1"), "listening");
   const url = `https://127.0.0.1:${(server.address() as AddressInfo).port}`;
+  const timeOut = stopTimers(context);
 
-  const failed = assert.rejects(new Client(url, { timeoutMs: 2_000 }).get("key"));
+  const failed = assert.rejects(new Client(url, { timeoutMs: LONG_MS }).get("key"));
   const [socket] = await once(server, "connection");
   const [hello] = await once(socket, "data");
+  timeOut();
   await failed;
 
   // The type and the length of the extension for ALPN, and then its whole list.
