@@ -3,19 +3,20 @@
     python test_django.py TESTS PROGRAM DIRECTORY URL URL [NAME...]
 
 TESTS is that directory of Django's source package. DIRECTORY belongs to `chinwag cluster --watch`, and the
-URLs to its replicas 0 and 1.
+URLs to its replicas 0 and 1. If the variable `QUICK_TESTS` is not empty, slow tests run in a smaller form.
 """
 
 import asyncio
 import itertools
 import json
 import multiprocessing
+import os
 import subprocess
 import sys
 import time
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from unittest import mock
 
 import chinwag
@@ -31,6 +32,7 @@ from django.urls import path
 
 TESTS, PROGRAM, DIRECTORY, HERE, THERE, *NAMES = sys.argv[1:]
 BACKEND = "chinwag.django.Cache"
+IS_QUICK = bool(os.environ.get("QUICK_TESTS"))
 
 sys.path.append(TESTS)
 settings.configure(
@@ -51,6 +53,7 @@ django.setup()
 
 from cache.tests import BaseCacheTests, caches_setting_for_tests
 from chinwag._requests import Attempt
+from chinwag._types import ttl_ms
 from chinwag.django import Cache, SessionMiddleware, SessionStore
 from sessions_tests.tests import SessionTestsMixin
 
@@ -62,7 +65,29 @@ class DjangoSessionTests(SessionTestsMixin, SimpleTestCase):
 # Django skips three tests of `MAX_ENTRIES`, as it does for Redis, because the store evicts nothing.
 @override_settings(CACHES=caches_setting_for_tests(settings.CACHES["default"], exclude={"cull", "zero_cull"}))
 class DjangoCacheTests(BaseCacheTests, TestCase):
-    pass
+    # These two must touch a value within its life of one second, which a busy machine can miss.
+    def test_touch(self):
+        with simulated_time() if IS_QUICK else nullcontext():
+            super().test_touch()
+
+    def test_forever_timeout(self):
+        with simulated_time() if IS_QUICK else nullcontext():
+            super().test_forever_timeout()
+
+
+@contextmanager
+def simulated_time():
+    """Lets the cache's time pass only while Django's test sleeps. The store keeps its values longer."""
+
+    def sleep(seconds):
+        clock.return_value += seconds
+
+    with (
+        mock.patch("time.time", return_value=time.time()) as clock,
+        mock.patch("cache.tests.time", sleep=sleep),
+        mock.patch("chinwag.django._cache.ttl_ms", lambda seconds: ttl_ms(seconds + 600)),
+    ):
+        yield
 
 
 def name(request):
@@ -476,13 +501,14 @@ class CacheTests(SimpleTestCase):
         self.assertEqual(cache.get_many(["price", "hits"]), {"price": "new", "hits": 2})
 
     def test_touches_of_threads_lose_no_increment(self):
+        calls = 8 if IS_QUICK else 20
         cache.set("hits", 0)
         exchange()
 
         with ThreadPoolExecutor(6) as pool:
-            list(pool.map(hit, ["default", "there"] * 3, [20] * 6))
+            list(pool.map(hit, ["default", "there"] * 3, [calls] * 6))
 
-        self.assertEqual(hits(), [120, 120])
+        self.assertEqual(hits(), [6 * calls] * 2)
 
     def test_touches_of_forks_lose_no_increment(self):
         hit("default", 2)

@@ -164,6 +164,7 @@ fill()
 with mock.patch.object(Requests, "query", record):
     test_single_elements()
     test_last_entries_take_one_request()
+    test_set_keeps_its_order_backward()
     test_pages_continue_where_the_limit_ends()
     test_parts_have_deadlines()
     asyncio.run(test_watch_follows_the_last_entries())
