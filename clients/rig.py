@@ -40,6 +40,9 @@ VALUE_BYTES_MAX = 128 << 10
 #: Stands for a placeholder, which each client represents in its own way.
 TOO_LARGE = "(too large)"
 
+#: The first bytes of an HTTP request that can be part of a call.
+METHODS = (b"GET /", b"POST /")
+
 numbers = itertools.count()
 
 
@@ -100,10 +103,14 @@ class Door:
         self.before_update = None
         #: If set, the door awaits this function with the first bytes of each HTTP query.
         self.before_query = None
+        #: If set, the door calls this function at the start of each HTTP request that is no health check.
+        self.on_request = None
         #: Whether the server can tell the door from the client. Otherwise the door stands for the network.
         self.is_proxy = False
         #: Whether the door answers pings itself, so that a replica on a busy machine does not seem silent.
         self.answers_pings = True
+        #: Whether the door answers checks for lag itself, so that a busy replica does not seem to lag.
+        self.answers_checks = False
         #: Whether the door adds the header `Chinwag-Slow` to each response.
         self.is_slow = False
         #: The number of updates with the header `Chinwag-Checked`.
@@ -143,15 +150,17 @@ class Door:
                 unfinished = b""
                 with suppress(OSError):
                     while (data := await source.read(1 << 16)) and writer not in self._stale:
+                        if self.on_request and data.startswith(METHODS) and not is_health_check(data):
+                            self.on_request()
                         paths = [path for path in self.responses if f" /v1/{path}".encode() in data]
                         if paths and self.responses[paths[0]]:
                             status, body, *headers = self.responses[paths[0]].pop(0)
                             head = f"HTTP/1.1 {status} X\r\nConnection: close\r\nContent-Length: {len(body)}"
                             writer.write("\r\n".join([head, *headers, "", body]).encode())
                             await source.read()
-                        elif data.startswith(b"HEAD ") and self.answers_pings:
+                        elif answer := self._own_answer(data):
                             if await self._passes(is_reply=True):
-                                writer.write(self._marked(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"))
+                                writer.write(self._marked(answer))
                         elif await self._passes(is_reply=target is writer, is_check=is_health_check(data)):
                             if data.startswith(b"POST /v1/update"):
                                 data = await self._on_update(data, source, writer, back)
@@ -165,6 +174,13 @@ class Door:
                 writer.close(), back.close()
 
             await asyncio.gather(relay(reader, back), relay(back_reader, writer))
+
+    def _own_answer(self, request):
+        """Returns the response to a health check that the door does not pass on, or `None`."""
+        if request.startswith(b"HEAD "):
+            return b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n" if self.answers_pings else None
+        if self.answers_checks and is_health_check(request):
+            return b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 
     def _marked(self, data):
         """Adds the header of a slow server, if these bytes begin a response."""

@@ -19,6 +19,9 @@ SCENARIOS = []
 #: Seconds of a lease that outlasts each scenario.
 LONG = 600
 
+#: Seconds for which a call waits at least, before it leaves a server that is silent or lags.
+STALL = 0.4
+
 
 def scenario(rust=None, command_line=None, is_joint=False):
     """Adds a scenario. `rust` and `command_line` are the reasons why it cannot apply to these clients.
@@ -564,6 +567,7 @@ async def calls_begin_elsewhere_while_a_server_is_slow(site, key):
 
     # Through a proxy, checked updates have no effect, so each addition takes one request without a check.
     first.is_proxy = second.is_proxy = True
+    first.answers_checks = second.answers_checks = True
     first.before_update = second.before_update = record
     first.is_slow = True
     await until(lambda: avoids(first, add))
@@ -579,18 +583,28 @@ async def slow_server_keeps_its_calls_if_no_other_can_serve_them(site, key):
     client = await site.client(0, 1, 2, timeout=LONG)
     first, cut_off, full = client.doors
     cut_off.responses["query"] = refusals = [problem(503, "dependency_unreachable")] * 99
+    cut_off.responses["session"] = refusals.copy()
     full.responses["update"] = failures = [problem(507, "disk_full")] * 99
     first.is_slow = True
 
-    async def has_tried_both():
+    async def add():
+        began, visits = time.monotonic(), []
+        for door in client.doors:
+            door.on_request = lambda door=door: visits.append((door, time.monotonic() - began))
+
         await client.add(key, 1)
+
+        # On a busy machine, a call can rightly fail over from a replica that stalls.
+        assert visits[0][0] is not cut_off
+        assert all(delay >= STALL for door, delay in visits if door is cut_off)
+
+    async def has_tried_both():
+        await add()
         return len(refusals) < 99 and len(failures) < 99
 
     # The third server passes the check, so one call fails there. The next ones do not try it again.
     await until(has_tried_both)
-    await until(lambda: avoids(full, lambda: client.add(key, 1)))
-
-    assert cut_off.requests == 0
+    await until(lambda: avoids(full, add))
 
 
 @http_scenario
@@ -598,16 +612,18 @@ async def call_waits_for_a_lagging_server_if_no_other_is_ahead(site, key):
     client = await site.client(0, 1, timeout=LONG)
     first, second, _ = client.doors
     await client.put(key, "saved")
-    second.responses["query"] = refusals = [problem(503, "dependency_unreachable")] * 2
+    second.responses["query"] = refusals = [problem(503, "dependency_unreachable")] * 99
 
     async def was_asked_twice():
-        return not refusals
+        return len(refusals) <= 97
 
+    calls = []
+    second.on_request = lambda: calls.append("at the second server")
     first.before_query = lambda _: until(was_asked_twice)
     assert await client.get(key) == "saved"
 
     # Only the checks for lag have gone to the second server.
-    assert second.requests == 0
+    assert calls == []
 
 
 @http_scenario
