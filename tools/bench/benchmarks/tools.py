@@ -21,7 +21,7 @@ PYTHON_CALLS = [PYTHON, SCRIPTS / "calls.py"]
 JAVASCRIPT_CALLS = ["node", NODE_PROJECT / "calls.mjs"]
 
 # The packages of the shops, with their release series.
-DJANGO_PACKAGES = {"Django": "5.2", "gunicorn": "27", "psycopg": "3", "psycopg-binary": "3"}
+DJANGO_PACKAGES = {"Django": "6.1", "gunicorn": "27", "psycopg": "3", "psycopg-binary": "3"}
 EXPRESS_PACKAGES = {"express": "5", "express-session": "1", "connect-redis": "11", "redis": "6"}
 # The packages with which asyncio reaches chinwag and etcd.
 ASYNC_PACKAGES = {"aiohttp": "3", "grpcio": "1"}
@@ -65,10 +65,10 @@ def install_postgres():
 
 def install_python(more):
     """Installs chinwag's client, redis-py and more into a virtual environment, and returns the versions."""
-    if not PYTHON.with_name("pip").exists():
-        if subprocess.run([sys.executable, "-c", "import ensurepip"], capture_output=True).returncode:
-            install_from_system("ensurepip=python3-venv")
-        run(sys.executable, "-m", "venv", PYTHON.parents[1])
+    find = 'source clients/tools.sh && find_python "$newest_python"'
+    newest = run("bash", "-c", find, cwd=ROOT).strip()
+    if not (PYTHON.exists() and PYTHON.with_name("pip").exists() and version_of(PYTHON) == version_of(newest)):
+        run(newest, "-m", "venv", "--clear", PYTHON.parents[1])
 
     pip = [PYTHON, "-m", "pip", "--disable-pip-version-check"]
     requirements = [f"{name}=={version}.*" for name, version in more.items()]
