@@ -6,13 +6,15 @@
 import itertools
 import json
 import subprocess
+from collections.abc import Callable
 from typing import Any
 
 #: Seconds after which a client gives up a request.
 TIMEOUT = 60
 
-#: Seconds for which a lock lasts without a renewal.
-LOCK_TTL = 15
+#: Seconds for which a lock lasts without a renewal. A client gives each of three servers under a quarter of
+#: this time for a renewal, and a busy machine can need several seconds for one.
+LOCK_TTL = 60
 
 
 class Driver:
@@ -55,10 +57,13 @@ class Driver:
 class User:
     """A program that holds a lock, and watches its own writes. Another of its clients waits for that lock.
 
-    All its keys, except that of the lock, begin with the driver's name.
+    All its keys, except that of the lock, begin with the driver's name. `holder_of` reads the holder of
+    a lock from the cluster.
     """
 
-    def __init__(self, driver: Driver, servers: str | list[str], **options: object) -> None:
+    def __init__(
+        self, driver: Driver, holder_of: Callable[[str], str], servers: str | list[str], **options: object
+    ) -> None:
         self._driver = driver
         self._client, waiter = (
             driver.make(None, "connect", servers, timeout=TIMEOUT, **options) for _ in range(2)
@@ -69,20 +74,29 @@ class User:
         self._lock = driver.make(self._client, "lock", key, ttl=LOCK_TTL)
         self._next_lock = driver.begin(waiter, "lock", key, ttl=LOCK_TTL, wait=3600)
 
+        fence = driver.call(self._lock, "fence")
+        self._renewal = {"key": key, "holder": holder_of(key), "ttl_ms": 1000 * LOCK_TTL, "fence": fence}
+
     def update(self, operation: dict[str, Any]) -> None:
         """Makes an update. Fails if the lock is lost, and waits until the watch has seen a new key."""
         self._driver.call(self._client, "update", operation)
-        assert not self._driver.call(self._lock, "lost"), f"the {self._driver.name} client has lost its lock"
+        self._check_lock()
 
         if "put" in operation:
+            # The client's own renewals are too rare to meet each mix of versions.
+            self._driver.call(self._client, "update", {"lock": self._renewal})
             while operation["put"]["key"] not in self._driver.call(self._watch, "items"):
                 self._driver.call(self._watch, "next")
 
     def hand_over(self) -> None:
         """Releases the lock, which the waiter must then get with a higher fencing token."""
+        self._check_lock()
         fence = self._driver.call(self._lock, "fence")
         self._driver.call(self._lock, "release")
 
         self._driver.result(self._next_lock)
         assert self._driver.call(self._next_lock, "fence") > fence, f"{self._driver.name}: a wrong token"
         self._driver.call(self._next_lock, "release")
+
+    def _check_lock(self) -> None:
+        assert not self._driver.call(self._lock, "lost"), f"the {self._driver.name} client has lost its lock"

@@ -128,10 +128,13 @@ def old_users(servers, urls, gateway, sources, rust_driver):
     def start(name, *command):
         return Driver(name, servers.start(*command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
 
+    def holder_of(key):
+        return Client(urls, timeout=TIMEOUT).lookup(key, fresh=True).values[0]
+
     return {
-        "Python": User(start("Python", sys.executable, drivers / "driver.py", "threads"), urls),
-        "JavaScript": User(start("JavaScript", "node", drivers / "driver.mjs"), [gateway], token=FULL_TOKEN),
-        "Rust": User(start("Rust", rust_driver), servers.config),
+        "Python": User(start("Python", sys.executable, drivers / "driver.py", "threads"), holder_of, urls),
+        "JavaScript": User(start("JavaScript", "node", drivers / "driver.mjs"), holder_of, [gateway], token=FULL_TOKEN),
+        "Rust": User(start("Rust", rust_driver), holder_of, servers.config),
     }
 
 
@@ -210,17 +213,16 @@ def main(servers, old_program, new_program, *old_clients):
             until(lambda: all(old.statuses()) and all(new.statuses()))
             assert retry.send(urls[0]) == retry.id, "the new program does not recognise a retry"
             print(f"upgraded replica {replica['replica']}", flush=True)
-
-        # A lock would expire in this time if the new program refused its renewals.
-        end = time.monotonic() + LOCK_TTL
-        while users and time.monotonic() < end:
-            wait_for_progress(writers)
     finally:
         stop.set()
 
     for writer in writers:
         writer.thread.result(TIMEOUT)
         expected |= writer.expected()
+
+    # A client would count its lock as lost after this time, if the new program refused its own renewals.
+    if users:
+        time.sleep(LOCK_TTL)
     for user in users.values():
         user.hand_over()
 
