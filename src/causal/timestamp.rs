@@ -72,7 +72,7 @@ impl Timestamp {
 
     /// Returns the timestamp that counts no updates.
     pub fn zero(entries: usize) -> Self {
-        Self(smallvec::from_elem(0, entries + 1))
+        Self(SmallVec::from_elem(0, entries + 1))
     }
 
     /// Returns the number of entries, without that of the ordered updates.
