@@ -6,7 +6,7 @@
 
 use super::{
     Shared,
-    files::{BLOB_FOLDER, TreeFiles, is_damage, sync_folder},
+    files::{TreeFiles, is_damage},
     lock, system_error,
 };
 use chinwag_node::storage::{StorageError, background::catch_panic, disk::io_error};
@@ -288,9 +288,7 @@ impl CompactionFilter for MergeHooks {
     }
 
     fn finish(self: Box<Self>) {
-        // The library syncs the blob files that it has moved, but not their directory entries.
-        let synced = sync_folder(&self.0.directory.join(BLOB_FOLDER));
-        if let Err(error) = synced.and_then(|()| self.0.begin_commit()) {
+        if let Err(error) = self.0.begin_commit() {
             self.0.on_error(&error);
             // Unwind to abort the compaction, because this method cannot return an error.
             ReadFailure::new(error.to_string()).unwind();

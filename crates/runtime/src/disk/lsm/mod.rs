@@ -379,8 +379,6 @@ impl Shared {
         };
         catch_panic(|| ingestion(&base, &mut write))?;
 
-        // The library syncs new blob files, but not their directory entries.
-        sync_folder(&self.files.directory.join(BLOB_FOLDER))?;
         self.files.begin_commit()?;
         let mut latest = lock(&self.latest);
         writer.finish().map_err(failed)?;
