@@ -2,14 +2,14 @@
 FROM rust:1.100-slim-trixie AS build
 WORKDIR /src
 COPY . .
-RUN cargo install --locked --path crates/cli --root /installed
+RUN cargo install --path crates/cli --root /installed
 
 # The image for check-job.yaml, built with `--target check`. BuildKit skips these two stages otherwise.
 FROM rust:1.100-slim-trixie AS build-check
 WORKDIR /src
 COPY . .
-RUN cargo install --locked --path models/large/check-all --root /installed \
-  && cargo install --locked --path tools/simulator --root /installed
+RUN cargo install --path models/large/check-all --root /installed \
+  && cargo install --path tools/simulator --root /installed
 
 FROM debian:trixie-slim AS check
 COPY --from=build-check /installed/bin/ /usr/bin/

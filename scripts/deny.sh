@@ -5,11 +5,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-version=0.19.0
-tools=$PWD/target/tools/cargo-deny
+version=0.22.3
+tools=$PWD/target/tools/cargo-deny-$version
 PATH=$PATH:$tools/bin
 if ! command -v cargo-deny >/dev/null; then
   { command -v micromamba >/dev/null && micromamba create -qy -p "$tools" -c conda-forge "cargo-deny=$version"; } ||
-    command cargo install cargo-deny --version "$version" --locked --quiet --debug --root "$tools"
+    command cargo install cargo-deny --version "$version" --quiet --debug --root "$tools"
 fi
 cargo-deny --locked --workspace check --hide-inclusion-graph licenses bans sources

@@ -12,7 +12,7 @@ version=0.13.2
 tools=$PWD/target/tools/cargo-fuzz
 PATH=$PATH:$tools/bin
 if ! command -v cargo-fuzz >/dev/null; then
-  cargo install cargo-fuzz --version "$version" --locked --quiet --debug --root "$tools"
+  cargo install cargo-fuzz --version "$version" --quiet --debug --root "$tools"
 fi
 
 seconds=${1:-10}

@@ -9,7 +9,7 @@ cd "$(dirname "$0")/.."
 
 # The last commit whose files may be in .ci/unlinted.
 last_unlinted=f7ce3473
-ruff=0.17.8 mypy=2.5.0 biome=2.6.13
+ruff=0.17.9 mypy=2.5.0 biome=2.6.13
 tools=$PWD/target/tools/lint-$ruff-$mypy-$biome
 
 scripts/install.sh python3=python3 shellcheck=shellcheck

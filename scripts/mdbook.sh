@@ -8,8 +8,8 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 
 # The tested version of mdBook. Its server and its file watcher are not needed.
-version=0.5.2
-tools=target/tools/mdbook
+version=0.5.4
+tools=target/tools/mdbook-$version
 
 scripts/install.sh python3=python3
 mdbook="$(command -v mdbook || echo "$tools/bin/mdbook")"
@@ -20,7 +20,7 @@ if [[ ! -x $mdbook ]]; then
   fi
   { command -v micromamba >/dev/null &&
     micromamba create -qy -p "$PWD/$tools" -c conda-forge "mdbook=$version"; } ||
-    cargo install mdbook --version "$version" --locked --quiet --debug --root "$tools" \
+    cargo install mdbook --version "$version" --quiet --debug --root "$tools" \
       --no-default-features --features search --target-dir "$tools/target"
   rm -rf "$tools/target"
 fi

@@ -4,9 +4,10 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-tools=${CARGO_TARGET_DIR:-target}/tools/tree-sitter
+version=0.27.0
+tools=${CARGO_TARGET_DIR:-target}/tools/tree-sitter-$version
 if [[ ! -d $tools/tree_sitter_rust ]]; then
   scripts/install.sh pip3=python3-pip
-  pip3 install --quiet --disable-pip-version-check --target "$tools" tree-sitter==0.25.2 tree-sitter-rust==0.24.2
+  pip3 install --quiet --disable-pip-version-check --target "$tools" "tree-sitter==$version" tree-sitter-rust==0.24.2
 fi
 PYTHONPATH=$tools exec python3 -B scripts/mutation.py "$@"

@@ -85,7 +85,6 @@ for crate in $crates; do
   echo "$crate.path = \"crates/$crate-$version\"" >>Cargo.toml
 done
 example "crates/chinwag-$version" >src/main.rs
-cp "$root/Cargo.lock" .
 cargo build --quiet --workspace --target-dir "$target/unpacked"
 
 programs=$target/unpacked/debug
@@ -94,7 +93,7 @@ start_cluster "$programs/chinwag"
 
 echo "The program, installed from the repository"
 cd "$root"
-cargo install --locked --path crates/cli --quiet --root "$work/installed"
+cargo install --path crates/cli --quiet --root "$work/installed"
 cd "$work/rust"
 "$work/installed/bin/chinwag" --version | grep -F "chinwag $version"
 "$work/installed/bin/chinwag" query --fresh get door | grep open

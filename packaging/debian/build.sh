@@ -10,7 +10,7 @@ target=${CARGO_TARGET_DIR:-target}
 tools=$PWD/target/tools/cargo-deb
 PATH=$PATH:$tools/bin
 command -v cargo-deb >/dev/null ||
-  cargo install cargo-deb --version "$version" --locked --quiet --debug --root "$tools"
+  cargo install cargo-deb --version "$version" --quiet --debug --root "$tools"
 
 cargo build --locked --release --package chinwag-cli
 
