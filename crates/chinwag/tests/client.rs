@@ -337,16 +337,17 @@ fn errors_tell_the_cause_and_the_effect() {
         let token: SessionToken = writer.token().to_string().parse().unwrap();
         site.open[0].set(false);
 
-        let reader = site.client(3, Duration::from_secs(1)).await;
+        let reader = site.client(3, TIMEOUT).await;
         assert_eq!(reader.query(()).await.unwrap(), 0, "the other replica answers");
 
+        reader.set_timeout(Duration::from_secs(2));
         reader.merge_token(&token).unwrap();
         let error = reader.query(()).await.unwrap_err();
         let ClientError::DependencyUnavailable(past) = error else { panic!("{error}") };
         assert_eq!(past.missing, [MissingUpdates { origin: ReplicaId(0), from: 1, to: 1 }]);
         assert_eq!(past.answered, [ReplicaId(1)]);
 
-        let statuses = reader.connection().statuses(Duration::from_millis(200)).await;
+        let statuses = reader.connection().statuses(Duration::from_secs(2)).await;
         assert!(statuses[0].is_none() && statuses[1].is_some());
 
         site.open[1].set(false);

@@ -131,7 +131,7 @@ fn sessions_are_forgotten_and_an_idle_one_continues() {
         add("first", &old).0 != 200
     });
     let (status, _, response) = add("first", &old);
-    let remembered = || cluster.status::<Counter>(0).unwrap().executed_operations;
+    let remembered = || cluster.wait_for::<Counter>(0).executed_operations;
     wait_until("the first sessions are forgotten", || {
         cluster.client::<Counter>(TIMEOUT).update(1).unwrap();
         added += 1;

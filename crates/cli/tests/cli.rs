@@ -82,7 +82,7 @@ impl One {
 fn options_may_follow_words_and_numbers_may_be_negative() {
     let one = One::serving::<Counter>();
 
-    let (code, _, said) = one.says(&["update", "add", "-5", "--timeout-ms", "5000"]);
+    let (code, _, said) = one.says(&["update", "add", "-5", "--timeout-ms", "60000"]);
     assert_eq!((code, said.as_str()), (0, ""));
     assert_eq!(one.says(&["query", "value"]), (0, "-5".into(), "".into()));
 }

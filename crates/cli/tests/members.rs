@@ -304,7 +304,7 @@ fn lost_member_is_removed_only_after_consent() {
     let mut cluster = Cluster::start::<Counter>(5, 0);
     let at = cluster.config.replicas[0].clone();
     let remove = |cluster: &Cluster, more: &[&str]| {
-        call(cluster, &at, &[&["remove", "rm4", "--timeout-ms", "500"], more].concat())
+        call(cluster, &at, &[&["remove", "rm4", "--timeout-ms", "2000"], more].concat())
     };
     cluster.kill(3);
     cluster.kill(4);

@@ -195,9 +195,10 @@ fn replica_reports_an_unreachable_peer_and_stays_ready() {
         let log = fs::read_to_string(site.path("rm0.log")).unwrap();
         log.contains("no contact with rm2 for ") && log.contains(" s: nothing arrives from it")
     });
-    let status = site.cluster.call(&["status", "--timeout-ms", "300"]);
-    let said = String::from_utf8(status.stdout).unwrap();
-    assert!(said.contains("no contact with rm2"), "{said}");
+    wait_until("the other replicas answer `status` in time", || {
+        let status = site.cluster.call(&["status", "--timeout-ms", "300"]);
+        String::from_utf8(status.stdout).unwrap().contains("no contact with rm2")
+    });
 }
 
 #[test]

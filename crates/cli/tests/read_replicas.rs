@@ -71,7 +71,7 @@ impl Site {
 
     /// Queries the read replica without a session.
     fn read(&self, key: &str) -> Result<Vec<String>, ClientError> {
-        let client = connect(&self.config(), Duration::from_secs(1));
+        let client = connect(&self.config(), TIMEOUT);
         client.set_route(self.read_replica_route());
         get(&client, key)
     }

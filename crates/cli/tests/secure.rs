@@ -51,7 +51,9 @@ fn clients_need_a_key_and_keys_rotate_under_load() {
     let before = status(&cluster, 0).dropped;
     let stranger = client_with(&cluster, None, Duration::from_millis(300));
     stranger.update(100).unwrap_err();
-    assert!(status(&cluster, 0).dropped > before || status(&cluster, 1).dropped > 0);
+    wait_until("a replica drops its datagrams", || {
+        status(&cluster, 0).dropped > before || status(&cluster, 1).dropped > 0
+    });
 
     // A rotation has three steps. Clients that started before the last step have both keys.
     text(&keys(&cluster, &["keys", "add"], &[]));

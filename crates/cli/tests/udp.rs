@@ -162,7 +162,7 @@ fn copied_directory_does_not_serve_beside_the_original() {
     assert!(reason.contains(&format!("reaches it at {}", cluster.config.replicas[1])), "{reason}");
     client.update(1).unwrap();
     cluster.wait_until_all_agree::<Counter>();
-    let noticed = [0, 2].map(|id| cluster.status::<Counter>(id).unwrap().conflicts);
+    let noticed = [0, 2].map(|id| cluster.wait_for::<Counter>(id).conflicts);
     assert!(noticed.concat().contains(&(ReplicaId(1), Conflict::SecondProcess)), "{noticed:?}");
 }
 

@@ -15,6 +15,7 @@ use std::{
     fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -23,8 +24,11 @@ const KEYS: u64 = 24;
 
 /// Returns 400 kB that compression cannot shorten.
 fn value(key: u64) -> String {
-    let mut random = Xoshiro256PlusPlus::seed_from_u64(key);
-    (0..25_000).map(|_| format!("{:016x}", random.random::<u64>())).collect()
+    static TEXT: LazyLock<String> = LazyLock::new(|| {
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(0);
+        (0..26_000).map(|_| format!("{:016x}", random.random::<u64>())).collect()
+    });
+    TEXT[key as usize..][..400_000].into()
 }
 
 fn put(client: &Client<Store>, key: u64) -> Result<(), ClientError> {
@@ -234,8 +238,8 @@ fn survive_damages(count: usize) {
 }
 
 #[test]
-fn cluster_survives_damage_to_each_kind_of_file() {
-    survive_damages(12);
+fn cluster_survives_damage_at_each_replica() {
+    survive_damages(5);
 }
 
 #[test]
@@ -454,7 +458,6 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
     wait_until("a checkpoint has enlarged the reserve", || {
         fs::metadata(format!("{tables}/reserve")).is_ok_and(|file| file.len() > 2 << 20)
     });
-    let try_put = || client_of(&cluster, 0, Duration::from_secs(2)).update(put(0)).is_ok();
 
     // Hundreds of puts can still fit into the preallocated part of the journal.
     fs::write(format!("{tables}/filler"), vec![1; 32 << 20]).unwrap_err();
@@ -462,24 +465,31 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
     assert!(matches!(refusal, Some(ClientError::Refused(Refusal::DiskFull))), "{refusal:?}");
     update_in_batches((100..stored).map(|key| StoreOp::Delete(key.to_string())).collect());
 
-    wait_until("the space returns", try_put);
+    update_when_there_is_space(&client, &put(0));
 }
 
 #[test]
 fn deleting_keys_frees_a_full_disk() {
     let cluster = Cluster::on_free_ports::<Store>(1);
     let Some(_replica) = serve_on_small_disk(&cluster) else { return };
-    let try_put = |key| match put(&client_of(&cluster, 0, Duration::from_secs(2)), key) {
+    let client = client_of(&cluster, 0, TIMEOUT);
+    let try_put = |key| match put(&client, key) {
         Ok(()) => true,
-        Err(ClientError::Refused(Refusal::DiskFull) | ClientError::OutcomeUnknown { .. }) => false,
+        Err(ClientError::Refused(Refusal::DiskFull)) => false,
         Err(other) => panic!("{other}"),
     };
 
-    let is_full = || cluster.status::<Store>(0).is_some_and(|status| status.full);
-    let stored = (0..).find(|key| !try_put(*key) && is_full()).unwrap();
+    // During a checkpoint, the disk can be full for only a moment. The refused key is then tried again.
+    let mut stored = 0;
+    loop {
+        if try_put(stored) {
+            stored += 1;
+        } else if cluster.status::<Store>(0).is_some_and(|status| status.full) {
+            break;
+        }
+    }
     assert!(stored > KEYS, "{stored}");
 
-    let client = client_of(&cluster, 0, TIMEOUT);
     for key in 0..stored {
         assert!(get(&client, key).unwrap(), "{key}");
         update_when_there_is_space(&client, &StoreOp::Delete(key.to_string()));

@@ -268,8 +268,14 @@ impl Cluster {
         self.processes.remove(&id).unwrap().wait()
     }
 
-    pub fn wait_for<S: Service>(&self, id: u16) {
-        wait_until("a replica answers", || self.status::<S>(id).is_some());
+    /// Waits until a replica answers, and returns its status.
+    pub fn wait_for<S: Service>(&self, id: u16) -> Status {
+        let mut status = None;
+        wait_until("a replica answers", || {
+            status = self.status::<S>(id);
+            status.is_some()
+        });
+        status.unwrap()
     }
 
     pub fn wait_until_ready<S: Service>(&self, id: u16) {

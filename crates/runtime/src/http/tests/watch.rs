@@ -173,15 +173,16 @@ fn one_watch_follows_several_keys() {
     }
 }
 
-/// A new session has no token, and a browser may have lost one in a burst. Without a catch-up, gossip can
-/// still be faster than the watch, so the test has several rounds.
+/// A new session has no token, and a browser may have lost one in a burst.
 #[test]
 fn watch_without_all_tokens_catches_up_first() {
-    let cluster = Cluster::start::<Store>(2, &open_to_all());
+    // Only a catch-up may bring an update to the other replica, or the watch would race with gossip.
+    let without_gossip = "gossip_interval_ms = 3_600_000\ngossip_batch = 1_000";
+    let cluster = Cluster::start_with::<Store>(2, &open_to_all(), without_gossip);
     let after_burst =
         format!("chinwag-api-burst={}", cluster.ask(0, "GET session", &[], "").session);
 
-    for (round, cookie) in ["", &after_burst].repeat(4).into_iter().enumerate() {
+    for (round, cookie) in ["", &after_burst].into_iter().enumerate() {
         assert_eq!(cluster.ask(0, &format!("PUT kv/{round}"), &[], "open").status, 200);
         let mut watch = events_with_cookie(&cluster, 1, &format!("key={round}"), cookie);
 

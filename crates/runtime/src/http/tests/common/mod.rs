@@ -73,6 +73,11 @@ impl Reply {
 
 impl Cluster {
     pub fn start<S: Service>(replicas: u16, settings: &Settings) -> Self {
+        Self::start_with::<S>(replicas, settings, "gossip_interval_ms = 20")
+    }
+
+    /// Starts replicas that have these further lines in the section `[replica]` of their config files.
+    pub fn start_with<S: Service>(replicas: u16, settings: &Settings, lines: &str) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let addresses: Vec<_> =
             net::free_addresses(replicas).unwrap().iter().map(SocketAddr::to_string).collect();
@@ -84,7 +89,7 @@ impl Cluster {
             let path = directory.path().join(format!("rm{id}.toml"));
             let text = format!(
                 "cluster = 'api'\nservice = '{}'\nreplicas = {addresses:?}\n\
-                 [replica]\nid = {id}\ndata_dir = 'rm{id}'\ngossip_interval_ms = 20",
+                 [replica]\nid = {id}\ndata_dir = 'rm{id}'\n{lines}",
                 S::name()
             );
             fs::write(&path, text).unwrap();
