@@ -132,7 +132,9 @@ fn paths_in_texts_lead_somewhere() {
     let mut count = 0;
     let mut broken = Vec::new();
     for (file, text) in files(TEXTS) {
-        for (number, line) in (1..).zip(text.lines()) {
+        // Most lines name no path, and splitting all of them into words takes seconds.
+        let lines = (1..).zip(text.lines());
+        for (number, line) in lines.filter(|(_, line)| line.contains('/') || line.contains('`')) {
             for path in paths_in(line) {
                 count += 1;
                 let may_be_short = !file.starts_with("docs/") || !is_from_top(path);

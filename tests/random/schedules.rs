@@ -67,10 +67,10 @@ fn heal(cluster: &mut Cluster) {
     panic!("a client is never answered");
 }
 
-fn check_schedules(seed: u64) {
+fn check_schedules(settings: ProptestConfig) {
     let schedules = proptest::collection::vec(step(), 0..160);
 
-    proptest!(config(seed), |(setting in setting(), steps in schedules)| {
+    proptest!(settings, |(setting in setting(), steps in schedules)| {
         check_schedule(&setting, &steps);
     });
 }
@@ -97,7 +97,13 @@ fn check_schedule(setting: &Setting, steps: &[Step]) {
 
 #[test]
 fn every_schedule_keeps_the_invariants_and_ends_in_agreement() {
-    check_schedules(SEED);
+    check_schedules(ProptestConfig { cases: 100, ..config(SEED) });
+}
+
+#[test]
+#[ignore = "slow"]
+fn more_schedules_end_in_agreement() {
+    check_schedules(config(SEED));
 }
 
 #[test]
@@ -106,5 +112,5 @@ fn schedules_never_tried_before_end_in_agreement() {
     let seed = fresh_seed();
     println!("Unless it is set already, PROPTEST_RNG_SEED={seed} repeats this run.");
 
-    check_schedules(seed);
+    check_schedules(config(seed));
 }

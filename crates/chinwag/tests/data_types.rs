@@ -375,6 +375,16 @@ proptest! {
 
 #[test]
 fn updates_with_many_changes_obey_the_law() {
+    check_batches(2);
+}
+
+#[test]
+#[ignore = "slow"]
+fn three_updates_with_many_changes_obey_the_law() {
+    check_batches(3);
+}
+
+fn check_batches(updates: usize) {
     let edit = |edit| Step::Edit(0, 0, edit);
     let batches = [
         vec![edit(Edit::Push(1)), edit(Edit::Push(2)), edit(Edit::Set(1)), edit(Edit::Set(2))],
@@ -390,7 +400,7 @@ fn updates_with_many_changes_obey_the_law() {
         .operations(operations)
         .queries([()])
         .excluding_others()
-        .updates(3)
+        .updates(updates)
         .random_histories(5)
         .check();
 }

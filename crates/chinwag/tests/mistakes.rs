@@ -432,8 +432,18 @@ fn each_mistake_is_found_and_named() {
 
 #[test]
 fn correct_service_with_hash_maps_and_floats_passes() {
+    assert_inventory_passes(2);
+}
+
+#[test]
+#[ignore = "slow"]
+fn correct_service_passes_longer_scripts() {
+    assert_inventory_passes(3);
+}
+
+fn assert_inventory_passes(updates: usize) {
     for operations in [numbers, prices, weights, items, tags, seats] {
-        assert_eq!(samples(operations).check().notes, Vec::<String>::new());
+        assert_eq!(samples(operations).updates(updates).check().notes, Vec::<String>::new());
     }
 }
 
@@ -837,7 +847,17 @@ impl<const VERSION: u32> Service for Room<VERSION> {
 
 #[test]
 fn migration_meets_expiries_in_scripts_and_in_random_histories() {
-    for (updates, histories) in [(3, 0), (1, 100)] {
+    assert_migration_meets_expiries([(2, 0), (1, 10)]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn migration_meets_expiries_in_longer_searches() {
+    assert_migration_meets_expiries([(3, 0), (1, 100)]);
+}
+
+fn assert_migration_meets_expiries(searches: [(usize, u64); 2]) {
+    for (updates, histories) in searches {
         let samples = || Room::<2>::samples().updates(updates).random_histories(histories);
         BUG.set(Bug::None);
         samples().check();

@@ -390,6 +390,16 @@ fn prefix_deletion_removes_only_the_seen_keys_with_the_prefix() {
 
 #[test]
 fn batches_and_prefix_deletions_commute() {
+    check_batches_and_prefix_deletions(2, 5);
+}
+
+#[test]
+#[ignore = "slow"]
+fn batches_and_prefix_deletions_commute_in_longer_searches() {
+    check_batches_and_prefix_deletions(3, 20);
+}
+
+fn check_batches_and_prefix_deletions(updates: usize, histories: u64) {
     let push = |value: &str| StoreOp::Push { key: "a/l".into(), value: value.into(), ttl_ms: None };
     let operations = vec![
         batch([put_with_ttl("a/1", "x", 5), insert("a/2", "x"), push("x"), push("y")]),
@@ -402,8 +412,8 @@ fn batches_and_prefix_deletions_commute() {
     samples
         .queries([scan, StoreQuery::Read(vec!["a/2".into()])])
         .excluding_others()
-        .updates(3)
-        .random_histories(20)
+        .updates(updates)
+        .random_histories(histories)
         .check();
 }
 
@@ -520,8 +530,18 @@ fn random_change(random: &mut Xoshiro256PlusPlus) -> StoreOp {
 
 #[test]
 fn copy_of_a_prefix_equals_the_replica() {
+    compare_copies(1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn copy_of_a_prefix_equals_the_replica_in_more_runs() {
+    compare_copies(4);
+}
+
+fn compare_copies(runs: u64) {
     let (mut compared, mut incomplete) = (0, 0);
-    for seed in 0..4 {
+    for seed in 0..runs {
         let random = &mut Xoshiro256PlusPlus::seed_from_u64(seed);
         let cluster = Cluster::<Store>::new(3);
         let writers = [0, 1, 2].map(|replica| cluster.client_at(replica));
@@ -553,7 +573,7 @@ fn copy_of_a_prefix_equals_the_replica() {
             let is_quiet = watcher.read(count_max) < count_max;
 
             let is_complete = watcher.cursor.as_ref().is_some_and(WatchCursor::is_complete);
-            incomplete += u32::from(!is_complete);
+            incomplete += u64::from(!is_complete);
             if is_quiet && before == scan(&cluster.value(replica)) {
                 assert_eq!(watcher.versions(), versions(&before), "seed {seed}, round {round}");
                 assert!(is_complete && watcher.copy == before, "seed {seed}, round {round}");
@@ -563,7 +583,7 @@ fn copy_of_a_prefix_equals_the_replica() {
     }
 
     assert!(
-        compared > 50 && incomplete > 3,
+        compared > runs * 25 / 2 && incomplete >= runs,
         "{compared} comparisons, {incomplete} incomplete copies"
     );
 }

@@ -97,6 +97,16 @@ fn is_well(directory: &Path) -> bool {
 
 #[test]
 fn rolling_upgrade_works_while_clients_write() {
+    upgrade_while_writing(1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn rolling_upgrade_works_with_concurrent_clients() {
+    upgrade_while_writing(2);
+}
+
+fn upgrade_while_writing(clients: usize) {
     let directory = tempfile::tempdir().unwrap();
     let path = create(directory.path(), &[]);
 
@@ -106,7 +116,7 @@ fn rolling_upgrade_works_while_clients_write() {
     let acknowledged = Mutex::new(BTreeSet::new());
     let stop = AtomicBool::new(false);
     thread::scope(|scope| {
-        for client in 0..2 {
+        for client in 0..clients {
             let path = &path;
             let acknowledged = &acknowledged;
             let stop = &stop;
@@ -156,11 +166,22 @@ fn rolling_upgrade_works_while_clients_write() {
 }
 
 #[test]
+fn offline_member_needs_only_its_own_upgrade() {
+    upgrade_after_absence(0);
+}
+
+#[test]
+#[ignore = "slow"]
 fn offline_replicas_need_only_their_own_upgrade() {
+    upgrade_after_absence(1);
+}
+
+/// The last member and all read replicas are offline while the others are upgraded.
+fn upgrade_after_absence(read_replicas: usize) {
     const MEMBER: usize = REPLICAS - 1;
-    const READ_REPLICA: usize = REPLICAS;
+    let offline = MEMBER..REPLICAS + read_replicas;
     let directory = tempfile::tempdir().unwrap();
-    let path = create(directory.path(), &["--read-replicas", "1"]);
+    let path = create(directory.path(), &["--read-replicas", &read_replicas.to_string()]);
     let add =
         |at, text: &str| post(&path, at, "update", &format!("{{\"Add\":\"{text}\"}}")).is_some();
     let log = || fs::read_to_string(path.join("log")).unwrap();
@@ -169,14 +190,15 @@ fn offline_replicas_need_only_their_own_upgrade() {
     wait_until("the member serves alone", || add(MEMBER, "offline"));
     assert!(member.terminate().success());
     let _upgraded = [0, 1].map(|id| serve("todo", &path, id));
-    let mut written = 0;
+    for _ in 0..120 {
+        wait_until("the others take an update", || add(0, "online"));
+    }
     wait_until("the others have trimmed their logs", || {
-        written += (0..20).filter(|_| add(0, "online")).count();
-        written > 200 && log_lengths(&path).filter(|length| *length < 100).count() == 2
+        add(0, "online") && log_lengths(&path).filter(|length| *length < 100).count() == 2
     });
 
     // Each returns alone, because the read replica would otherwise follow the old member.
-    for id in [READ_REPLICA, MEMBER] {
+    for id in offline.clone().rev() {
         fs::write(path.join("log"), "").unwrap();
         let _old = serve("todo_v1", &path, id);
         wait_until("it backs off", || log().contains("version 2. It tries again in 12 s"));
@@ -187,10 +209,10 @@ fn offline_replicas_need_only_their_own_upgrade() {
         assert!(!report.contains("salvage") && !log().contains("salvage"), "{report}");
     }
 
-    let _all_upgraded = [MEMBER, READ_REPLICA].map(|id| serve("todo", &path, id));
+    let _all_upgraded: Vec<_> = offline.clone().map(|id| serve("todo", &path, id)).collect();
     wait_as_printed(&path, MEMBER);
     wait_until("all is well", || is_well(&path));
-    for id in 0..=READ_REPLICA {
+    for id in 0..offline.end {
         wait_until("both sides are shown", || {
             shown("todo", &path, id) == ["offline".into(), "online".into()].into()
         });

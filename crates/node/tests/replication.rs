@@ -323,17 +323,28 @@ fn gap_is_not_requested_twice_at_once() {
     assert_eq!(asked, 1);
 }
 
-/// The backlog exceeds the flow-control window. The clock stands still, so no timer fires.
 #[test]
 fn long_backlog_needs_no_timer() {
+    send_backlog(10_000);
+}
+
+#[test]
+#[ignore = "slow"]
+fn longer_backlog_needs_no_timer() {
+    send_backlog(20_000);
+}
+
+/// The backlog must exceed the flow-control window. The clock stands still, so no timer fires.
+fn send_backlog(records: u64) {
     let mut rm0 = host(0, TIMER_ONLY);
     let mut rm1 = host(1, TIMER_ONLY);
-    for number in 1..=20_000 {
+    for number in 1..=records {
         update(&mut rm0, LATER, number);
     }
 
     let mut to_rm1 = tick(&mut rm0, GOSSIP_INTERVAL);
     let at_first: usize = to_rm1.iter().map(|(_, bytes)| bytes.len()).sum();
+    assert!((count_records(&to_rm1) as u64) < records, "the backlog fits into the window");
     let mut sent = 0;
     while !to_rm1.is_empty() {
         sent += count_records(&to_rm1);
@@ -342,7 +353,7 @@ fn long_backlog_needs_no_timer() {
     }
 
     assert!(at_first as u64 <= WINDOW_BYTES_MIN, "{at_first}");
-    assert_eq!((held(&rm1), sent), (20_000, 20_000));
+    assert_eq!((held(&rm1), sent as u64), (records, records));
 }
 
 /// Sends a query that depends on this many updates of rm0. Returns the messages to rm0.

@@ -196,6 +196,14 @@ fn texts_of_the_store_obey_the_law() {
 }
 
 #[test]
+fn pairs_of_operations_of_the_store_obey_the_law() {
+    let entries = StoreQuery::Entries(Page::default());
+    let samples = Samples::<Store>::new().operations(mixed_operations).queries([entries]);
+
+    samples.excluding_others().updates(2).random_histories(1).check();
+}
+
+#[test]
 #[ignore = "slow: takes half a minute"]
 fn all_operations_of_the_store_obey_the_law() {
     let entries = StoreQuery::Entries(Page::default());

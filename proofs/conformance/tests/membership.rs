@@ -64,7 +64,7 @@ fn steps_with_changing_members_equal_the_proved_ones() {
     }
 }
 
-/// The gate derives `FIRST_SEED` from the code, so each change meets new runs.
+/// `.ci/parts` derives `FIRST_SEED` from the commit, so each commit meets new runs.
 #[test]
 #[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
 fn steps_of_other_mixes_equal_the_proved_ones() {

@@ -45,16 +45,30 @@ const EVENTS: [&str; 8] = [
     "a fold changes a sum",
 ];
 
-#[test]
-fn store_equals_the_proved_one() {
+/// Compares the two stores in this many runs, and returns what the runs have met.
+fn compare_stores(runs: u64) -> Counts {
     let oracle = Oracle::new().expect("the checked-in functions can be read");
     let mut counts = Counts::default();
 
-    for seed in 0..RUNS {
+    for seed in 0..runs {
         if let Err(mismatch) = Run::new(&oracle, seed, None, &mut counts).finish() {
             panic!("seed {seed}: {mismatch}");
         }
     }
+    counts
+}
+
+#[test]
+fn store_equals_the_proved_one_in_a_few_runs() {
+    let counts = compare_stores(RUNS / 6);
+
+    assert!(counts.operations.len() > OPERATIONS / 2, "{counts:#?}");
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn store_equals_the_proved_one() {
+    let counts = compare_stores(RUNS);
 
     println!("{counts:#?}");
     assert_eq!(counts.operations.len(), OPERATIONS);

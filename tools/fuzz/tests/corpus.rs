@@ -9,6 +9,16 @@ use std::{fs, panic::catch_unwind, path::Path};
 
 #[test]
 fn each_decoder_accepts_a_seed_and_withstands_damage() {
+    run_targets(20);
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_decoder_withstands_more_damage() {
+    run_targets(100);
+}
+
+fn run_targets(damages: usize) {
     for target in TARGETS {
         let check = |bytes: &Vec<u8>| {
             catch_unwind(|| target.run(bytes))
@@ -23,7 +33,7 @@ fn each_decoder_accepts_a_seed_and_withstands_damage() {
         );
 
         let mut rng = Xoshiro256PlusPlus::seed_from_u64(1);
-        for _ in 0..if target.name == "message" { 20_000 } else { 100 } {
+        for _ in 0..if target.name == "message" { 200 * damages } else { damages } {
             check(&damaged(&seeds, &mut rng));
         }
     }

@@ -43,6 +43,16 @@ fn stop_hands_over_the_records_of_all_origins() {
 
 #[test]
 fn crash_loses_no_write_while_one_peer_lags() {
+    crash_after_writing(WINDOW_BYTES_MIN * 3 / 2);
+}
+
+#[test]
+#[cfg_attr(debug_assertions, ignore = "slow: needs --release")]
+fn crash_loses_no_write_while_one_peer_lags_far() {
+    crash_after_writing(WINDOW_BYTES_MIN * 4);
+}
+
+fn crash_after_writing(bytes: u64) {
     let cluster = SharedCluster::<Store>::starting(3);
     cluster.cluster().plan.service = STORE;
     cluster.pass(2 * SECOND);
@@ -51,7 +61,7 @@ fn crash_loses_no_write_while_one_peer_lags() {
     let mut client = cluster.client_of(0, TIMEOUT);
 
     // These fill the window of rm1, which is the first choice.
-    for number in 0..WINDOW_BYTES_MIN / 1_000 {
+    for number in 0..bytes / 4_000 {
         client.update(StoreOp::Put { key: number.to_string(), value: "x".repeat(4_000) }).unwrap();
     }
     let acknowledged = cluster.value(0);

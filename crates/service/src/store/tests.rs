@@ -321,11 +321,21 @@ fn read_with_cursors(
     }
 }
 
-/// The updates have seen random parts of the earlier ones, so kinds stand side by side, and deletions leave
-/// survivors behind their tombstones.
 #[test]
 fn backward_pages_are_the_forward_ones_in_reverse() {
-    for seed in 0..60 {
+    compare_both_directions(15);
+}
+
+#[test]
+#[ignore = "slow"]
+fn backward_pages_are_right_in_more_runs() {
+    compare_both_directions(60);
+}
+
+/// The updates have seen random parts of the earlier ones, so kinds stand side by side, and deletions leave
+/// survivors behind their tombstones.
+fn compare_both_directions(runs: u64) {
+    for seed in 0..runs {
         let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
         let mut store = Store::with_smallest_steps();
         for number in 1..=80 {

@@ -39,7 +39,10 @@ fn collection_writes_destroy_no_value() {
 #[test]
 fn sums_are_exact() {
     assert_passes(&counter(&[0, 0], None));
+}
 
+#[test]
+fn search_finds_the_seeded_bugs_of_folds() {
     for name in [
         "admits every update",
         "guards only long counters",
@@ -48,22 +51,32 @@ fn sums_are_exact() {
     ] {
         assert_finds(name, &counter(&[0, 0], None));
     }
+    assert_finds("forgets the floor in a restart", &counter(&[0, 0], Some(Event::Restart)));
+    assert_finds("folds short counters", &short_counter());
 }
 
 #[test]
+fn sole_member_keeps_its_sums_exact() {
+    for scope in [counter(&[0, 0], Some(Event::Restart)), short_counter()] {
+        assert_passes(&Scope { members: 1, ..scope });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn sums_are_exact_after_a_restart() {
-    let scope = counter(&[0, 0], Some(Event::Restart));
-
-    assert_passes(&scope);
-    assert_finds("forgets the floor in a restart", &scope);
+    assert_passes(&counter(&[0, 0], Some(Event::Restart)));
 }
 
 #[test]
+#[ignore = "slow"]
 fn short_counters_are_not_folded() {
-    let scope = Scope { counter_rows: 2, ..counter(&[0, 0, 0], None) };
+    assert_passes(&short_counter());
+}
 
-    assert_passes(&scope);
-    assert_finds("folds short counters", &scope);
+/// Returns a scope whose counter becomes long only with its last addition.
+fn short_counter() -> Scope {
+    Scope { counter_rows: 2, ..counter(&[0, 0, 0], None) }
 }
 
 #[test]

@@ -5,6 +5,14 @@ use chinwag_models::seeded_bugs::{DriverBug, Variant};
 
 #[test]
 fn store_agrees_with_the_reference_store() {
+    if let Err(difference) = sequences::check_one_in(7, None) {
+        panic!("the store {difference}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn store_agrees_in_all_sequences() {
     if let Err(difference) = sequences::check(None) {
         panic!("the store {difference}");
     }

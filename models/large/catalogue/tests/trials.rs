@@ -11,8 +11,20 @@ use chinwag_models::seeded_bugs::{Expected, SEEDED_BUGS, Variant};
 use std::sync::Arc;
 
 #[test]
+fn protocol_passes_the_trials_of_some_models() {
+    assert_passes_trials(6);
+}
+
+#[test]
+#[ignore = "slow"]
 fn protocol_passes_all_trials() {
-    for model in CATALOGUE.iter().filter(|model| model.trials && model.tier() == Tier::Default) {
+    assert_passes_trials(1);
+}
+
+/// Searches one in `stride` of the small models that have trials.
+fn assert_passes_trials(stride: usize) {
+    let models = CATALOGUE.iter().filter(|model| model.trials && model.tier() == Tier::Default);
+    for model in models.step_by(stride) {
         let violation = first_violation(model, Variant::CORRECT);
 
         assert_eq!(violation, None, "in the model {}", model.name);

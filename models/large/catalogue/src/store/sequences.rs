@@ -73,6 +73,11 @@ struct Run {
     seen: Timestamp,
     /// The number of records so far. Each has an origin of its own.
     records: u16,
+    /// Only one sequence in this many takes its last step.
+    stride: usize,
+    /// The sum of the places of the steps so far in their lists. It selects those sequences, so that each
+    /// last step follows some of them.
+    choices: usize,
 }
 
 /// Tries all sequences, with a seeded bug if one is given.
@@ -81,6 +86,15 @@ struct Run {
 ///
 /// Describes the first difference between the two stores, and the steps that lead to it.
 pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
+    check_one_in(1, bug)
+}
+
+/// Tries one in `stride` of the longest sequences, and all shorter ones.
+///
+/// # Errors
+///
+/// Describes the first difference, like [`check`].
+pub fn check_one_in(stride: usize, bug: Option<StoreBug>) -> Result<(), String> {
     let seen = Timestamp::zero(1);
     let start = Run {
         store: Store::default(),
@@ -90,6 +104,8 @@ pub fn check(bug: Option<StoreBug>) -> Result<(), String> {
         is_stepwise: false,
         seen,
         records: 0,
+        stride,
+        choices: 0,
     };
 
     // Any two single changes, in each causal relation.
@@ -337,8 +353,12 @@ impl Run {
         extra_check(self)?;
 
         let Some((steps, rest)) = levels.split_first() else { return Ok(()) };
-        for step in *steps {
-            let mut next = self.clone();
+        for (choices, step) in (self.choices..).zip(*steps) {
+            if rest.is_empty() && !choices.is_multiple_of(self.stride) {
+                continue;
+            }
+
+            let mut next = Self { choices, ..self.clone() };
             next.take(step);
             let result = next.compare().and_then(|()| next.search(rest, extra_check));
             result.map_err(|difference| format!("takes {step:?}, and then {difference}"))?;
