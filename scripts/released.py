@@ -1,8 +1,9 @@
 """Tests the promises of docs/reference/compatibility.md against the commit that `.ci/released.toml` names.
 
-    scripts/released.py [STEP...]      the steps are samples, rust, cluster, pages, machines and clients
+    scripts/released.py STEP...
 
-It builds that commit once, in target/released. `released_pages.py` and `released_rust.py` have two steps.
+The steps samples, rust and calls compile nothing of that commit. The steps items, cluster and clients build it once,
+in target/released, and pages and machines follow its book. `released_pages.py` and `released_rust.py` have two steps.
 """
 
 import os
@@ -26,6 +27,11 @@ PROGRAM = TARGET / "debug/chinwag"
 RELEASE = tomllib.loads((ROOT / ".ci/released.toml").read_text())
 COMMIT = RELEASE["commit"]
 SAMPLES = "crates/cli/tests/compatibility/releases"
+#: The Rust items that the released book shows. Only a build of that commit can list them, which the gate lacks.
+ITEMS = ROOT / ".ci" / released_rust.ITEMS
+
+#: Shares the build of the product's tests. `check` has fewer features of clap, so it would be compiled again.
+SELECTION = ["--workspace", "--exclude=chinwag-check", "--lib", "--bins", "--examples"]
 
 #: The programs of the released commit, and the list of its Rust items.
 BUILD = TARGET / "released" / COMMIT
@@ -83,7 +89,7 @@ def build() -> None:
 def follow_upgrade_steps() -> None:
     """Makes the edits of the intended breaks, each of which must name a step of the changelog."""
     extract(SOURCES)
-    shutil.copy(BUILD / released_rust.ITEMS, SOURCES)
+    shutil.copy(ITEMS, SOURCES)
     section = (ROOT / "CHANGELOG.md").read_text().partition("### Upgrade\n")[2].partition("\n#")[0]
 
     for entry in RELEASE.get("breaks", []):
@@ -100,17 +106,25 @@ def follow_upgrade_steps() -> None:
 
 
 def samples() -> None:
-    """No released sample has changed, and this program reads them all."""
+    """No released sample has changed. The part `product` tests that this program reads them all."""
     compare = ["git", "diff", "--no-renames", "--diff-filter=a", "--name-status", COMMIT, "--", SAMPLES]
     changed = subprocess.check_output(compare, cwd=ROOT, text=True)
     assert not changed, f"Users have such data. Undo the changes of these samples:\n{changed}"
 
-    run("cargo", "test", "--locked", "--workspace", "--test", "deployed", "compatibility::")
-
 
 def rust() -> None:
-    libraries = released_rust.Libraries(ROOT, TARGET, ["--workspace", "--lib", "--examples"])
-    released_rust.check(SOURCES, libraries)
+    released_rust.check(SOURCES, released_rust.Libraries(ROOT, TARGET, SELECTION))
+
+
+def calls() -> None:
+    """The released quick tests of the clients, of Django and of Express pass with the present clients."""
+    run("clients/test.sh", "--quick", "--released", SOURCES, CHINWAG=PROGRAM)
+
+
+def items() -> None:
+    """The list that the step `rust` relies on is that of the released commit."""
+    built = BUILD / released_rust.ITEMS
+    assert ITEMS.read_text() == built.read_text(), f"The list is out of date. Run: cp {built} {ITEMS}"
 
 
 def cluster() -> None:
@@ -118,6 +132,7 @@ def cluster() -> None:
 
 
 def pages() -> None:
+    run("cargo", "build", "--locked", "--bin=check")
     released_pages.check(SOURCES)
 
 
@@ -151,18 +166,18 @@ def passes(step: Callable[[], None]) -> bool:
 
 def main(names: list[str]) -> bool:
     # The clients mostly wait for timeouts, so they run beside the other steps.
-    lanes = [[samples, rust, cluster, pages, machines], [clients]]
+    lanes = [[samples, rust, items, cluster, pages, machines], [calls, clients]]
     known = [step.__name__ for lane in lanes for step in lane]
-    if not set(names) <= set(known):
+    if not names or not set(names) <= set(known):
         sys.exit(__doc__)
 
-    if not passes(build):
+    if {"items", "cluster", "clients"} & set(names) and not passes(build):
         return False
     follow_upgrade_steps()
-    run("cargo", "build", "--locked", "--workspace", "--bins", "--examples")
+    run("cargo", "build", "--locked", *SELECTION)
 
     def results(lane: list[Callable[[], None]]) -> list[bool]:
-        return [passes(step) for step in lane if step.__name__ in (names or known)]
+        return [passes(step) for step in lane if step.__name__ in names]
 
     with ThreadPoolExecutor() as threads:
         return all(all(lane) for lane in list(threads.map(results, lanes)))

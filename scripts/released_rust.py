@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 
 #: The list of the items, one on each line, such as `blocking::Client::update`.
-ITEMS = "rust-items.txt"
+ITEMS = "released-items.txt"
 
 
 class Libraries:
@@ -91,7 +91,7 @@ def items_of_the_book(libraries: Libraries) -> str:
 
 def check(sources: Path, libraries: Libraries) -> None:
     missing = sorted(set((sources / ITEMS).read_text().split()) - public_items(libraries))
-    assert not missing, f"The released book shows these items of its {ITEMS}, which are gone: {missing}"
+    assert not missing, f"The released book shows these items of .ci/{ITEMS}, which are gone: {missing}"
 
     examples = [("chinwag", path) for path in sources.glob("crates/chinwag/examples/*.rs")]
     examples += [("chinwag-check", path) for path in sources.glob("models/check/examples/*.rs")]

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Simulates 700 runs, of which 200 are end-to-end, and three of thousands of requests. The gate derives the first seed
-# from the code. To search for new failures, give another one.
+# Simulates 700 runs, of which 200 are end-to-end, and three of thousands of requests. `.ci/run` derives the first
+# seed from the commit. To search for new failures, give another one.
 #
 #   scripts/simulate.sh [SEED]      SIMULATE can name the program
 set -euo pipefail
