@@ -10,7 +10,7 @@ use chinwag_proto::{
     service::{Request, ServicePanic},
 };
 use stateright::actor::{Actor, Command, Id, Out};
-use std::{borrow::Cow, sync::Arc};
+use std::{assert_matches, borrow::Cow, sync::Arc};
 
 /// The address of the first client. The three replicas come before it.
 const CLIENT: usize = 3;
@@ -143,7 +143,7 @@ fn reply_cancels_the_timer_and_releases_the_next_line() {
     client.receive(0, reply(0));
 
     assert_eq!((client.sent(), client.contact()), (vec![(2, "update")], rm(2)));
-    assert!(matches!(client.out.last(), Some(Command::CancelTimer(Timer::Retry { number: 0 }))));
+    assert_matches!(client.out.last(), Some(Command::CancelTimer(Timer::Retry { number: 0 })));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use chinwag_proto::{
     },
     rules::STANDARD,
 };
+use std::assert_matches;
 
 /// An answer must not claim records that the replica holds but has not applied.
 #[test]
@@ -288,7 +289,7 @@ fn pull_goes_to_the_origin_of_the_update() {
     cluster.post(ann, "b");
 
     let pulls: Vec<_> = cluster.network.iter().filter(|p| p.is("pull")).collect();
-    assert!(matches!(&pulls[..], [pull] if pull.goes(rm(2), rm(1))));
+    assert_matches!(&pulls[..], [pull] if pull.goes(rm(2), rm(1)));
     cluster.deliver_all();
     assert_eq!(cluster.applied(rm(2)), ["a", "b"]);
 }

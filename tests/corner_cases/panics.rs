@@ -10,7 +10,10 @@ use chinwag_proto::{
     service::{AppliedUpdate, Interruption, Service, ServicePanic},
 };
 use serde::{Deserialize, Serialize};
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::{
+    assert_matches,
+    panic::{AssertUnwindSafe, catch_unwind},
+};
 
 fn failure(record: Option<&LogRecord<Transcript>>) -> Interruption {
     let panic = ServicePanic { method: "apply".into(), input: "".into(), message: "".into() };
@@ -158,7 +161,7 @@ fn panic_in_a_query_is_reported_and_refused() {
     let mut fx = Effects::default();
     node.on_query(&mut state, id, WaitingQuery { prev: ts([0]), query: 0 }, &mut fx);
 
-    assert!(matches!(fx.events[..], [Event::Panicked(_)]));
+    assert_matches!(fx.events[..], [Event::Panicked(_)]);
     assert_eq!(fx.sends[0].1, Message::Refused { id, reason: Refusal::ServiceFailed });
 }
 

@@ -21,7 +21,7 @@ use chinwag_proto::{
     service::{Interruption, ServicePanic},
 };
 use chinwag_service::demos::{BankAccount, BankOp};
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 /// A replica with its state.
 struct TestNode {
@@ -440,10 +440,10 @@ fn identifier_of_an_ordered_update_keeps_its_decision() {
 
     let fx = member.handle(CLIENT, Message::Update(deposit(ts([0, 0]))));
 
-    assert!(matches!(
+    assert_matches!(
         fx.sends[..],
         [(_, Message::UpdateReply { decided: Some(BankOp::Withdraw(0)), .. })]
-    ));
+    );
 }
 
 /// After a restore, the value timestamp can count an ordered update that is still blocked. The outcome of the

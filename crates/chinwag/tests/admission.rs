@@ -6,7 +6,7 @@ use chinwag::{
     services::{Condition, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
     testing::Cluster,
 };
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 const KEY: &str = "k";
 const SECOND: Duration = Duration::from_secs(1);
@@ -48,10 +48,7 @@ fn final_values(cluster: &Cluster<Store>) -> Vec<StoreValue> {
 
 #[track_caller]
 fn assert_invalid<T: std::fmt::Debug>(result: Result<T, ClientError>, cause: &str) {
-    assert!(
-        matches!(&result, Err(ClientError::Invalid(reason)) if reason.contains(cause)),
-        "{result:?}"
-    );
+    assert_matches!(&result, Err(ClientError::Invalid(reason)) if reason.contains(cause));
 }
 
 #[test]
@@ -80,9 +77,7 @@ fn collection_write_destroys_no_other_kind() {
             );
             let conditional = client.update(second.clone().only_if(Condition::Present(KEY.into())));
 
-            assert!(
-                matches!(conditional, Err(ClientError::Declined(reason)) if reason.contains("kind"))
-            );
+            assert_matches!(conditional, Err(ClientError::Declined(reason)) if reason.contains("kind"));
             assert_eq!(read(&client).0, before);
         }
     }
@@ -184,7 +179,7 @@ fn write_that_waits_in_vain_has_no_effect() {
 
     let result = moved.update(add(1));
 
-    assert!(matches!(result, Err(ClientError::DependencyUnavailable(_))), "{result:?}");
+    assert_matches!(result, Err(ClientError::DependencyUnavailable(_)));
     assert_eq!(final_values(&cluster), ["100".into()]);
 }
 
@@ -200,8 +195,8 @@ fn refusal_speaks_for_one_copy() {
     cluster.crash(1);
     let result = client.update(add(1));
 
-    assert!(matches!(result, Err(ClientError::OutcomeUnknown { .. })), "{result:?}");
-    assert!(matches!(client.flush(), Err(ClientError::OutcomeUnknown { .. })));
+    assert_matches!(result, Err(ClientError::OutcomeUnknown { .. }));
+    assert_matches!(client.flush(), Err(ClientError::OutcomeUnknown { .. }));
     client.flush().unwrap();
 }
 
@@ -231,7 +226,7 @@ fn context_that_no_reachable_member_has_fails_without_effect() {
     for context in [read(&writer).1, "0.9.9.9.9.9".parse().unwrap()] {
         let op = put("lost").with_context(context);
         for error in [other.update(op.clone()).unwrap_err(), other.post(op).unwrap_err()] {
-            assert!(matches!(error, ClientError::DependencyUnavailable(_)), "{error:?}");
+            assert_matches!(error, ClientError::DependencyUnavailable(_));
             let text = error.to_string();
             assert!(text.contains("the context ") && text.ends_with("the key again"), "{text}");
         }
@@ -295,7 +290,7 @@ fn flush_reports_an_update_that_was_declined_later() {
         client.update(put("taken")).unwrap();
         cluster.isolate(0);
         let unknown = client.update(put("mine").only_if(Condition::Absent(KEY.into())));
-        assert!(matches!(unknown, Err(ClientError::OutcomeUnknown { .. })), "{unknown:?}");
+        assert_matches!(unknown, Err(ClientError::OutcomeUnknown { .. }));
 
         cluster.heal();
         cluster.advance(5 * SECOND);
@@ -303,7 +298,7 @@ fn flush_reports_an_update_that_was_declined_later() {
             client.post(StoreOp::Delete("other".into())).unwrap();
         }
 
-        assert!(matches!(client.flush(), Err(ClientError::Declined(_))));
+        assert_matches!(client.flush(), Err(ClientError::Declined(_)));
         client.flush().unwrap();
     }
 }
@@ -322,6 +317,6 @@ fn true_condition_holds_behind_a_removal_in_its_round() {
         let update = || client.update(remove.clone().only_if(Condition::Present(KEY.into())));
         let results = tokio::join!(update(), update(), update(), update());
 
-        assert!(matches!(results, (Ok(_), Ok(_), Ok(_), Ok(_))), "{results:?}");
+        assert_matches!(results, (Ok(_), Ok(_), Ok(_), Ok(_)));
     });
 }

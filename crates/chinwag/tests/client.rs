@@ -17,6 +17,7 @@ use chinwag_node::{
 use chinwag_proto::{causal::ClientId, node::ReplicaNode};
 use chinwag_runtime::quic::{ReplicaOptions, ReplicaTransport};
 use std::{
+    assert_matches,
     cell::Cell,
     collections::BTreeSet,
     pin::pin,
@@ -256,10 +257,7 @@ fn refused_post_is_reported_once() {
         let posted = client.post(1).await.unwrap();
 
         let error = client.flush().await.unwrap_err();
-        assert!(
-            matches!(error, ClientError::PostFailed { id, further: 0, .. } if id == posted),
-            "{error}"
-        );
+        assert_matches!(error, ClientError::PostFailed { id, further: 0, .. } if id == posted);
         client.flush().await.unwrap();
     });
 }
@@ -275,7 +273,7 @@ fn flush_reports_a_failure_that_a_clone_has_seen() {
         let poster_result = client.flush().await;
 
         for result in [clone_result, poster_result] {
-            assert!(matches!(result, Err(ClientError::PostFailed { .. })), "{result:?}");
+            assert_matches!(result, Err(ClientError::PostFailed { .. }));
         }
         for informed in [&client, &clone, &client.clone()] {
             informed.flush().await.unwrap();
@@ -352,9 +350,9 @@ fn errors_tell_the_cause_and_the_effect() {
 
         site.open[1].set(false);
         reader.set_timeout(Duration::from_millis(100));
-        assert!(matches!(reader.query(()).await, Err(ClientError::TimedOut { .. })));
-        assert!(matches!(reader.update(1).await, Err(ClientError::OutcomeUnknown { .. })));
-        assert!(matches!(reader.query(()).await, Err(ClientError::EarlierUpdatePending)));
+        assert_matches!(reader.query(()).await, Err(ClientError::TimedOut { .. }));
+        assert_matches!(reader.update(1).await, Err(ClientError::OutcomeUnknown { .. }));
+        assert_matches!(reader.query(()).await, Err(ClientError::EarlierUpdatePending));
 
         site.open[0].set(true);
         reader.set_timeout(TIMEOUT);
@@ -476,7 +474,7 @@ fn builder_continues_after_a_token() {
         let refused = connect(&foreign).await;
 
         assert_eq!(reader.connection().seen(), writer.connection().seen());
-        assert!(matches!(refused, Err(ConnectError::Token(SessionError::Foreign))));
+        assert_matches!(refused, Err(ConnectError::Token(SessionError::Foreign)));
     });
 }
 
@@ -494,7 +492,7 @@ fn calls_end_with_the_runtime_of_their_client() {
         other.shutdown_background();
 
         assert!(tokio::time::timeout(TIMEOUT, open).await.unwrap().unwrap_err().had_no_effect());
-        assert!(matches!(client.post(1).await, Err(ClientError::Stopped)));
+        assert_matches!(client.post(1).await, Err(ClientError::Stopped));
     });
 }
 

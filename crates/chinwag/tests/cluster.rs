@@ -12,7 +12,7 @@ use chinwag::{
     subscription::Since,
     testing::Cluster,
 };
-use std::{thread, time::Duration};
+use std::{assert_matches, thread, time::Duration};
 use tokio::task::JoinSet;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -129,7 +129,7 @@ fn named_session_waits_for_a_crashed_replica() {
     cluster.restart(0);
 
     for error in [query, update] {
-        assert!(matches!(error, ClientError::DependencyUnavailable(_)), "{error}");
+        assert_matches!(error, ClientError::DependencyUnavailable(_));
     }
     assert_eq!(flag(&client), Some("lost".into()));
 }
@@ -226,7 +226,7 @@ fn retry_at_another_replica_keeps_its_time() {
     // expires before the reply arrives.
     client.set_timeout(Duration::from_millis(3));
     let update = StoreOp::Put { key: "door".into(), value: "open".into() };
-    assert!(matches!(client.update(update), Err(ClientError::OutcomeUnknown { .. })));
+    assert_matches!(client.update(update), Err(ClientError::OutcomeUnknown { .. }));
 
     client.set_route(Route::Only(ReplicaId(1)));
     client.set_timeout(SECOND * 10);
@@ -291,7 +291,7 @@ fn posted_updates_outlast_an_outage_in_the_same_way_in_each_run() {
 
         cluster.crash(0);
         client.post(todo::Op::Add("tea".into())).unwrap();
-        assert!(matches!(client.flush(), Err(ClientError::OutcomeUnknown { .. })));
+        assert_matches!(client.flush(), Err(ClientError::OutcomeUnknown { .. }));
 
         cluster.restart(0);
         drop(client);
@@ -312,14 +312,14 @@ fn lease_lasts_in_virtual_time_until_the_quorum_is_lost() {
         || Lease::acquire(&cluster.config(), &client, "printer", SECOND * 5, Some(SECOND * 20));
     let lease = acquire().unwrap();
 
-    assert!(matches!(acquire(), Err(LeaseError::Taken(_))));
+    assert_matches!(acquire(), Err(LeaseError::Taken(_)));
     assert!(lease.is_held());
 
     cluster.crash(0);
     cluster.crash(1);
     cluster.advance(SECOND * 5);
 
-    assert!(matches!(lease.release(&client), Err(LeaseError::Lost(_))));
+    assert_matches!(lease.release(&client), Err(LeaseError::Lost(_)));
 }
 
 #[test]
@@ -370,7 +370,7 @@ async fn async_clients_follow_the_paused_clock_of_tokio() {
     assert_eq!(read().await.unwrap().texts(), ["open"]);
 
     (0..3).for_each(|replica| cluster.crash(replica));
-    assert!(matches!(read().await, Err(ClientError::TimedOut { .. })));
+    assert_matches!(read().await, Err(ClientError::TimedOut { .. }));
 }
 
 #[test]
@@ -385,7 +385,7 @@ fn lease_excludes_others_until_it_is_dropped() {
     let taken = acquire();
     drop(first);
 
-    assert!(matches!(taken, Err(LeaseError::Taken(_))), "{taken:?}");
+    assert_matches!(taken, Err(LeaseError::Taken(_)));
     assert!(acquire().unwrap().fence() > fence);
 }
 
@@ -399,7 +399,7 @@ fn lease_is_lost_with_its_key() {
     cluster.advance(SECOND * 5);
 
     assert!(!lease.is_held());
-    assert!(matches!(lease.release(&client), Err(LeaseError::Lost(_))));
+    assert_matches!(lease.release(&client), Err(LeaseError::Lost(_)));
 }
 
 /// A round trip takes 2 ms. The replica checks that each write has seen the key's latest value. Only the

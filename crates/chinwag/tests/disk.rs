@@ -5,6 +5,7 @@ use crate::journal::identity;
 use chinwag_node::storage::{Disk, FaultyDisk, FileStorage, SavedState, Storage, StorageError};
 use proptest::prelude::*;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
+use std::assert_matches;
 
 /// An operation of the storage.
 #[derive(Clone, Copy, Debug)]
@@ -245,13 +246,10 @@ fn a_sync_that_failed_is_not_tried_again() {
     storage.append(&batch(2)).unwrap();
 
     storage.disk().sync_fails = true;
-    assert!(matches!(storage.sync(), Err(StorageError::Io { .. })));
-    assert!(matches!(storage.sync(), Err(StorageError::FailedBefore { .. })));
-    assert!(matches!(storage.append(&batch(3)), Err(StorageError::FailedBefore { .. })));
-    assert!(matches!(
-        storage.checkpoint(snapshot(2).into()),
-        Err(StorageError::FailedBefore { .. })
-    ));
+    assert_matches!(storage.sync(), Err(StorageError::Io { .. }));
+    assert_matches!(storage.sync(), Err(StorageError::FailedBefore { .. }));
+    assert_matches!(storage.append(&batch(3)), Err(StorageError::FailedBefore { .. }));
+    assert_matches!(storage.checkpoint(snapshot(2).into()), Err(StorageError::FailedBefore { .. }));
 
     // A restarted process still reads the batch from the page cache. Once it has, the batch must be durable.
     assert_eq!(recovered(&reopen(&mut disk).unwrap()), 2);
@@ -274,11 +272,8 @@ fn full_disk_is_detected_before_a_batch_is_written() {
         storage.sync().unwrap();
     }
 
-    assert!(matches!(storage.reserve(20), Err(StorageError::NoSpace { .. })));
-    assert!(matches!(
-        storage.checkpoint(snapshot(count).into()),
-        Err(StorageError::NoSpace { .. })
-    ));
+    assert_matches!(storage.reserve(20), Err(StorageError::NoSpace { .. }));
+    assert_matches!(storage.checkpoint(snapshot(count).into()), Err(StorageError::NoSpace { .. }));
     let names = storage.disk().names().unwrap();
     assert!(
         !names.iter().any(|name| name.ends_with(".new")),
@@ -322,8 +317,9 @@ fn files_of_two_times_or_directories_are_not_mixed() {
 
     for name in ["journal.2", "tables"] {
         let refused = take(&mut run(1, &calls), name, &mut run(2, &calls));
-        assert!(
-            matches!(refused, Err(StorageError::Corrupt { offset: 0, .. })),
+        assert_matches!(
+            refused,
+            Err(StorageError::Corrupt { offset: 0, .. }),
             "{name}: {refused:?}"
         );
     }
@@ -333,8 +329,9 @@ fn files_of_two_times_or_directories_are_not_mixed() {
         "tables",
         &mut run(1, &calls),
     );
-    assert!(
-        matches!(refused, Err(StorageError::Corrupt { .. })),
+    assert_matches!(
+        refused,
+        Err(StorageError::Corrupt { .. }),
         "an earlier checkpoint: {refused:?}"
     );
 }

@@ -18,7 +18,7 @@ use chinwag_proto::{
     Sender,
     membership::{Membership, Setting},
 };
-use std::{net::SocketAddr, time::Duration};
+use std::{assert_matches, net::SocketAddr, time::Duration};
 
 const MEMBERSHIP: Membership = Membership::new(3);
 
@@ -144,9 +144,9 @@ fn after_a_failed_sync_nothing_is_acknowledged_any_more() {
     host.storage_mut::<OnDisk>().disk().sync_fails = true;
     let failed = send(&mut host, MS, &update(2));
 
-    assert!(matches!(failed, Err(HostError::Storage(StorageError::Io { .. }))));
+    assert_matches!(failed, Err(HostError::Storage(StorageError::Io { .. })));
     for number in 3..6 {
         let failed = send(&mut host, MS, &update(number));
-        assert!(matches!(failed, Err(HostError::Storage(StorageError::FailedBefore { .. }))));
+        assert_matches!(failed, Err(HostError::Storage(StorageError::FailedBefore { .. })));
     }
 }

@@ -28,6 +28,7 @@ use rust_decimal::Decimal;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::{
+    assert_matches,
     collections::{BTreeMap, HashMap, HashSet},
     marker::PhantomData,
     net::IpAddr,
@@ -350,7 +351,7 @@ fn checkpoint_holds_nan_and_deep_values() {
 
     pair.host(0).checkpoint().unwrap();
 
-    assert!(matches!(stored(&pair, 0)[..], [Item::Numbers(.., last), _] if last.is_nan()));
+    assert_matches!(stored(&pair, 0)[..], [Item::Numbers(.., last), _] if last.is_nan());
 }
 
 /// An answer inside a notification is encoded through `erased-serde`, which needs more stack.
@@ -395,8 +396,8 @@ fn request_that_would_change_is_not_sent() {
     let mut client = pair.client_of(0, TIMEOUT);
 
     for item in [Item::Untagged(Untagged::Large(1)), nested(REQUEST_DEPTH_MAX + 1)] {
-        assert!(matches!(client.update(item.clone()), Err(ClientError::UnencodableRequest(_))));
-        assert!(matches!(client.query(Some(item)), Err(ClientError::UnencodableRequest(_))));
+        assert_matches!(client.update(item.clone()), Err(ClientError::UnencodableRequest(_)));
+        assert_matches!(client.query(Some(item)), Err(ClientError::UnencodableRequest(_)));
     }
 }
 
@@ -417,7 +418,7 @@ fn unreadable_requests_and_answers_fail_at_once() {
     let deep_answer = client.query(None).unwrap_err();
 
     for error in [update, query, deep_answer] {
-        assert!(matches!(error, ClientError::Refused(Refusal::Encoding)), "{error}");
+        assert_matches!(error, ClientError::Refused(Refusal::Encoding));
     }
     assert!(answer.contains("at `Flat.vote`: the type would drop"), "{answer}");
     assert!(pair.now() < start + RETRY_AFTER);
@@ -536,5 +537,5 @@ fn compact_service_with_an_opaque_type_never_starts() {
 
     let host = Host::open(config, MemoryStorage::default(), (), Duration::ZERO);
 
-    assert!(matches!(host, Err(HostError::OpaqueType(place)) if place == "operation.1"));
+    assert_matches!(host.err(), Some(HostError::OpaqueType(place)) if place == "operation.1");
 }

@@ -10,6 +10,7 @@ use chinwag_proto::storage::Rows;
 use chinwag_runtime::disk::{DirectoryDisk, salvage_directory};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
+    assert_matches,
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
@@ -184,7 +185,7 @@ fn small_damage_to_any_file_changes_nothing() {
                 catch_read_failure(|| has_all() && content(&*rows) == expected)
             });
 
-            assert!(matches!(read, Ok(true)), "{path:?}: {read:?}");
+            assert_matches!(read, Ok(true), "{path:?}: {read:?}");
 
             for file in files(&tables) {
                 fs::remove_file(file).unwrap();
@@ -252,7 +253,7 @@ fn transient_read_error_stops_no_writes() {
     engine.begin(Box::new(|base, out| out(vec![1, 1], base.get(&[1, 0]))));
     let error = engine.finish(&mut disk, true).unwrap().unwrap_err();
 
-    assert!(matches!(&error, StorageError::Unreadable(failure) if failure.is_transient), "{error}");
+    assert_matches!(&error, StorageError::Unreadable(failure) if failure.is_transient);
     assert!(engine.check().is_ok() && ingest(&mut *engine, &mut disk, rows(1..2, 1), false));
 }
 

@@ -14,7 +14,7 @@ use chinwag_node::{
 };
 use chinwag_proto::membership::Membership;
 use chinwag_runtime::disk::{self, DirectoryDisk, DirectoryStorage};
-use std::{fs, path::Path, time::Duration};
+use std::{assert_matches, fs, path::Path, time::Duration};
 
 mod copies;
 
@@ -142,11 +142,11 @@ fn a_batch_that_is_missing_is_noticed() {
     let whole = fs::read(&journal).unwrap();
 
     fs::write(&journal, [&whole[..ends[0]], &whole[ends[1]..]].concat()).unwrap();
-    assert!(matches!(open(directory.path()), Err(StorageError::Corrupt { offset, .. })
-        if offset == ends[0] as u64));
+    assert_matches!(open(directory.path()), Err(StorageError::Corrupt { offset, .. })
+        if offset == ends[0] as u64);
 
     fs::write(&journal, [&whole[..FIRST_FRAME], &whole[ends[0]..]].concat()).unwrap();
-    assert!(matches!(open(directory.path()), Err(StorageError::Corrupt { .. })));
+    assert_matches!(open(directory.path()), Err(StorageError::Corrupt { .. }));
 }
 
 #[test]
@@ -157,11 +157,11 @@ fn directory_admits_one_process_of_its_owner() {
     let other = Identity { replica: ReplicaId(2), ..identity() };
 
     let serving = open(&identity(), false).unwrap();
-    assert!(matches!(open(&identity(), false), Err(StorageError::Locked { .. })));
+    assert_matches!(open(&identity(), false), Err(StorageError::Locked { .. }));
 
     drop(serving);
-    assert!(matches!(open(&other, false), Err(StorageError::Foreign { .. })));
-    assert!(matches!(open(&identity(), true), Err(StorageError::Initialised { .. })));
+    assert_matches!(open(&other, false), Err(StorageError::Foreign { .. }));
+    assert_matches!(open(&identity(), true), Err(StorageError::Initialised { .. }));
     assert!(open(&identity(), false).is_ok());
 }
 
@@ -172,7 +172,7 @@ fn empty_directory_is_created_only_on_request() {
 
     for path in [directory.path(), &missing] {
         let refused = disk::open_storage(path, &identity(), false);
-        assert!(matches!(refused, Err(StorageError::Uninitialised { .. })));
+        assert_matches!(refused, Err(StorageError::Uninitialised { .. }));
         assert!(disk::open_storage(path, &identity(), true).is_ok());
     }
 }
@@ -205,7 +205,7 @@ fn any_flipped_bit_of_the_identity_is_repaired_or_reported() {
 
         let opened = FileStorage::open_on(disk, &identity(), None);
 
-        assert!(matches!(opened, Err(StorageError::Corrupt { .. })), "{at}: {opened:?}");
+        assert_matches!(opened, Err(StorageError::Corrupt { .. }), "{at}: {opened:?}");
     }
 }
 
@@ -229,7 +229,7 @@ fn any_flipped_bit_of_a_closed_journal_is_noticed() {
 
         let mut storage = FileStorage::open_on(disk, &identity(), None).unwrap();
 
-        assert!(matches!(storage.load(), Err(StorageError::Corrupt { .. })), "{at}");
+        assert_matches!(storage.load(), Err(StorageError::Corrupt { .. }), "{at}");
         assert_eq!(
             storage.load_after_corruption().unwrap().unwrap().root.unwrap(),
             b"summary",

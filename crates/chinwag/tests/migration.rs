@@ -23,7 +23,7 @@ use chinwag_runtime::{
     server::migration,
 };
 use serde::{Deserialize, Serialize};
-use std::{net::SocketAddr, path::Path, time::Duration};
+use std::{assert_matches, net::SocketAddr, path::Path, time::Duration};
 
 mod compatible;
 mod rolling;
@@ -185,7 +185,7 @@ fn written(checkpoint: bool) -> tempfile::TempDir {
 /// Asserts that the service `S` refuses the directory because of its types, and returns the error message.
 fn refused<S: Service>(directory: &Path) -> String {
     let error = open::<S>(directory, false).map(|_| ()).expect_err("the data have other types");
-    assert!(matches!(error, HostError::Storage(StorageError::Types { .. })), "{error}");
+    assert_matches!(error, HostError::Storage(StorageError::Types { .. }));
     error.to_string()
 }
 
@@ -282,7 +282,7 @@ fn earlier_version_with_other_types_is_refused() {
 
     let (_, read) = codec_of::<second::List>().decode(&bytes.unwrap()).unwrap();
 
-    assert!(matches!(read, Packet::OtherVersion { .. }), "{read:?}");
+    assert_matches!(read, Packet::OtherVersion { .. });
 }
 
 #[test]
@@ -407,10 +407,7 @@ fn session_and_host_mark_their_messages_with_their_types() {
     }
 
     let result = session.poll_completion().unwrap().result;
-    assert!(
-        matches!(result, Err(ClientError::Refused(Refusal::OtherVersion { .. }))),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(ClientError::Refused(Refusal::OtherVersion { .. })));
 }
 
 #[test]

@@ -13,6 +13,7 @@ use chinwag::{
 use chinwag_service::check::{Failure, Mistake};
 use serde::{Deserialize, Serialize};
 use std::{
+    assert_matches,
     cell::Cell,
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     hash::{BuildHasher, RandomState},
@@ -508,10 +509,7 @@ fn variant_without_a_run_fails_unless_it_is_excluded() {
     let forgotten = samples.clone().find_mistake();
     let excluded = samples.excluding(["Tag"]).check();
 
-    assert!(
-        matches!(&forgotten, Err(Failure::Untried { variants: names, .. }) if names == &["Tag"]),
-        "{forgotten:?}"
-    );
+    assert_matches!(&forgotten, Err(Failure::Untried { variants: names, .. }) if names == &["Tag"]);
     assert_eq!(excluded.untried[0], "the variants Tag");
 }
 
@@ -762,10 +760,7 @@ fn description_with_nothing_to_compare_is_refused() {
     for (samples, expected) in cases {
         let found = samples.find_mistake();
 
-        assert!(
-            matches!(&found, Err(Failure::Description(reason)) if reason.contains(expected)),
-            "{found:?}"
-        );
+        assert_matches!(&found, Err(Failure::Description(reason)) if reason.contains(expected));
     }
 }
 

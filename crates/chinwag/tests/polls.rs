@@ -15,7 +15,7 @@ use chinwag_proto::{
     service::{Service, ServiceTypes},
 };
 use chinwag_service::demos::Counter;
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 const MEMBERSHIP: Membership = Membership::new(1);
 
@@ -116,7 +116,7 @@ fn subscriber_of_another_version_is_refused() {
 
     deliver(&mut host, &poll(1, Counter::VERSION + 1));
 
-    assert!(matches!(replies(&mut host, MS)[..], [Err(Refusal::OtherVersion { .. })]));
+    assert_matches!(replies(&mut host, MS)[..], [Err(Refusal::OtherVersion { .. })]);
 }
 
 #[test]

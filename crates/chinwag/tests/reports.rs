@@ -15,6 +15,7 @@ use chinwag_service::{
 };
 use serde::{Deserialize, Serialize};
 use std::{
+    assert_matches,
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
     sync::OnceLock,
@@ -187,7 +188,7 @@ fn scripts_find_a_tombstone_that_goes_early() {
 fn random_pauses_find_a_tombstone_that_goes_early() {
     let result = Silences::samples().updates(1).find_mistake();
 
-    assert!(matches!(result, Err(Failure::Mistake(_))), "{result:?}");
+    assert_matches!(result, Err(Failure::Mistake(_)));
 }
 
 #[test]

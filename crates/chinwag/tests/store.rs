@@ -16,7 +16,7 @@ use chinwag_proto::service::validate;
 use chinwag_service::store::Eviction;
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, time::Duration};
+use std::{assert_matches, collections::BTreeMap, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -290,7 +290,7 @@ fn version_changes_with_each_write_and_guards_an_update() {
     let current = client.update(only_if(has(versions[2]), put("k", "current")));
 
     assert_eq!(read, versions[2]);
-    assert!(matches!(stale, Err(ClientError::Declined(_))), "{stale:?}");
+    assert_matches!(stale, Err(ClientError::Declined(_)));
     assert_eq!(item(&client, "k").version, Version::from_write(current.unwrap().id));
 }
 
@@ -715,7 +715,7 @@ fn subscription_to_a_page_is_refused() {
     for query in [StoreQuery::Keys, StoreQuery::Entries, StoreQuery::Scan] {
         let result = client.subscribe(&query(Page::default()), Since::Now);
 
-        assert!(matches!(result, Err(SubscribeError::Invalid(_))), "{result:?}");
+        assert_matches!(result, Err(SubscribeError::Invalid(_)));
     }
 }
 
@@ -755,7 +755,7 @@ fn read_of_too_many_keys_is_not_sent() {
     let read = |keys| client.query(StoreQuery::Read(vec![String::new(); keys]));
 
     assert!(read(BATCH_LEN_MAX).is_ok());
-    assert!(matches!(read(BATCH_LEN_MAX + 1), Err(ClientError::UnencodableRequest(_))));
+    assert_matches!(read(BATCH_LEN_MAX + 1), Err(ClientError::UnencodableRequest(_)));
 }
 
 /// A user-defined service with expiring entries, keyed by floor. Its `expiry` panics while floor 13 is

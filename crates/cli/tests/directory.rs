@@ -17,7 +17,7 @@ use chinwag_proto::{
 use chinwag_runtime::disk::{self, DirectoryDisk};
 use chinwag_service::demos::Counter;
 use std::{
-    fs,
+    assert_matches, fs,
     net::SocketAddr,
     path::Path,
     process::{Command, Output},
@@ -210,12 +210,12 @@ fn real_full_disk_refuses_updates_until_space_returns() {
     fs::write(&filler, vec![1; 2_500_000]).unwrap();
 
     let refused = add(&mut host, Duration::ZERO, 1);
-    assert!(matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. }), "{refused:?}");
+    assert_matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. });
     assert!(host.status().was_full);
     // Deleting the file would free nothing while the forked child of another test still has it open.
     fs::write(&filler, []).unwrap();
     let taken = add(&mut host, SPACE_RETRY_INTERVAL, 1);
-    assert!(matches!(taken, Message::UpdateReply { .. }), "{taken:?}");
+    assert_matches!(taken, Message::UpdateReply { .. });
     drop(host);
     assert_eq!(open(&directory, false).state().durable.replica_ts().weight(), 1);
 }
@@ -240,7 +240,7 @@ fn space_that_is_left_reaches_zero_when_updates_are_refused() {
 
     assert!(!empty.is_low() && low.is_low() && low.left_bytes() > 0 && full.left_bytes() == 0);
     let refused = add(&mut host, Duration::from_secs(3), 1);
-    assert!(matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. }), "{refused:?}");
+    assert_matches!(refused, Message::Refused { reason: Refusal::DiskFull, .. });
 }
 
 #[test]

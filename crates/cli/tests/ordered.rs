@@ -16,7 +16,7 @@ use chinwag_service::{
 };
 use serde::{Deserialize, Serialize};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester, SequentialSpec};
-use std::{sync::Mutex, thread, time::Duration};
+use std::{assert_matches, sync::Mutex, thread, time::Duration};
 
 const CLIENTS: usize = 3;
 
@@ -77,7 +77,7 @@ impl Load {
                 let amount = 3 + number as u32;
                 history.lock().unwrap().on_invoke(number, amount).unwrap();
                 let result = client.update(BankOp::Withdraw(amount));
-                assert!(matches!(result, Ok(_) | Err(ClientError::Declined(_))), "{result:?}");
+                assert_matches!(result, Ok(_) | Err(ClientError::Declined(_)));
                 let reply = (result.is_ok(), client.connection().seen().ordered());
                 history.lock().unwrap().on_return(number, reply).unwrap();
             }
@@ -171,7 +171,7 @@ fn exactly_one_client_gets_a_lock() {
             assert_eq!(answer.texts(), [holder]);
         }
         client.set_route(Route::Fastest);
-        assert!(matches!(client.post(change(None, None)), Err(ClientError::Declined(_))));
+        assert_matches!(client.post(change(None, None)), Err(ClientError::Declined(_)));
         client.update(change(Some(holder), None)).unwrap();
     }
 }
@@ -242,8 +242,8 @@ fn fresh_reads_and_immediate_updates_need_a_fence() {
 
     client.update(1).unwrap();
 
-    assert!(matches!(client.synchronize(), Err(ClientError::NoFence)));
-    assert!(matches!(client.update(2), Err(ClientError::NoFence)));
+    assert_matches!(client.synchronize(), Err(ClientError::NoFence));
+    assert_matches!(client.update(2), Err(ClientError::NoFence));
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     serving.join().unwrap().unwrap();
 }

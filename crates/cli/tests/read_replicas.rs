@@ -14,7 +14,6 @@ use std::{
     fs,
     net::SocketAddr,
     process::{Command, Output, Stdio},
-    time::Duration,
 };
 
 /// A cluster of three members, and the address of one read replica.

@@ -8,7 +8,7 @@ use chinwag_runtime::{client::blocking::Client, net};
 use chinwag_service::demos::Counter;
 use rustix::process::Signal;
 use std::{
-    fs,
+    assert_matches, fs,
     net::{Ipv6Addr, UdpSocket},
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::PathBuf,
@@ -91,7 +91,7 @@ fn revoking_a_name_excludes_only_that_client() {
     let revoked = keys(&cluster, &["keys", "revoke"], &["alice"]);
 
     assert_eq!(text(&revoked), "client alice, revoked");
-    assert!(matches!(alice.query(()), Err(ClientError::Refused(Refusal::NotPermitted))));
+    assert_matches!(alice.query(()), Err(ClientError::Refused(Refusal::NotPermitted)));
     let revoked_file = cluster.file("alice").display().to_string();
     for command in ["status", "doctor"] {
         wait_until("the command names the cause", || {
@@ -182,7 +182,7 @@ fn old_key_is_revoked_although_its_name_is_reused() {
     let update = |file: &str| client_with(&cluster, Some(cluster.file(file)), TIMEOUT).update(1);
     for name in ["tokyo", "shop"] {
         let old = update(&format!("old-{name}"));
-        assert!(matches!(old, Err(ClientError::Refused(Refusal::NotPermitted))), "{old:?}");
+        assert_matches!(old, Err(ClientError::Refused(Refusal::NotPermitted)));
         update(name).unwrap();
     }
     assert_eq!(keys(&cluster, &["keys", "revoke"], &["tokyo"]).status.code(), Some(1));

@@ -11,7 +11,7 @@ use chinwag_service::store::{Direction, Page, Store, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use serde_json::json;
 use std::{
-    fs,
+    assert_matches, fs,
     io::Write,
     process::{Output, Stdio},
     time::{Duration, Instant},
@@ -43,10 +43,8 @@ fn lock_of_a_killed_holder_goes_to_the_next() {
 
     let third = run(&cluster, "lock --wait 0s printer -- true");
     assert!(second_fence > first_fence);
-    assert!(
-        matches!(error(&third), (Some(75), reason) if reason.contains("another holder")),
-        "{third:?}"
-    );
+    assert_matches!(error(&third), (Some(75), reason) if reason.contains("another holder"),
+        "{third:?}");
 }
 
 #[test]
@@ -138,7 +136,7 @@ fn lease_is_renewed_until_its_release() {
     lease.release(&ann).unwrap();
     let next = Lease::acquire(&cluster.config, &bob, "printer", ttl, None).unwrap();
 
-    assert!(matches!(taken, Err(LeaseError::Taken(_))), "{taken:?}");
+    assert_matches!(taken, Err(LeaseError::Taken(_)));
     assert!(next.is_held());
 }
 

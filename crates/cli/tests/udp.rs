@@ -12,7 +12,7 @@ use chinwag_runtime::{
     net,
 };
 use chinwag_service::{demos::Counter, store::Store};
-use std::{fs, path::Path, process::Command};
+use std::{assert_matches, fs, path::Path, process::Command};
 
 #[test]
 fn session_file_is_exclusive() {
@@ -33,7 +33,7 @@ fn session_file_is_exclusive() {
     };
 
     let (first, _) = open().unwrap();
-    assert!(matches!(open(), Err(SessionFileError::InUse)));
+    assert_matches!(open(), Err(SessionFileError::InUse));
     drop(first);
     open_again();
 

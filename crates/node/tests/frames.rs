@@ -3,6 +3,7 @@
 
 use chinwag_harness::hosts;
 use chinwag_node::storage::{FRAME_BYTES_MAX, FaultyDisk, FileStorage, Storage, StorageError};
+use std::assert_matches;
 
 /// The huge buffer costs no memory, because the operating system maps zeroed pages lazily.
 #[test]
@@ -14,7 +15,7 @@ fn frame_of_four_gibibytes_is_refused_without_loss() {
     storage.append(b"before").unwrap();
     let huge = vec![0; FRAME_BYTES_MAX + 1];
 
-    assert!(matches!(storage.append(&huge), Err(StorageError::TooLarge { .. })));
+    assert_matches!(storage.append(&huge), Err(StorageError::TooLarge { .. }));
 
     storage.append(b"after").unwrap();
     let saved = FileStorage::open_on(&mut disk, &identity, None).unwrap().load().unwrap();

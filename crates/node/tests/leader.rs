@@ -13,7 +13,7 @@ use chinwag_service::{
     demos::{BankAccount, BankOp},
     store::{Store, StoreOp},
 };
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 const MEMBERSHIP: Membership = Membership::new(3);
 const VIEW: View = View { round: 1, leader: ReplicaId(0) };
@@ -147,5 +147,5 @@ fn candidate_stops_waiting_for_a_failed_voter() {
     step(Input::Timer(Timer::Order));
 
     let phase = &state.consensus.phase;
-    assert!(matches!(phase, Phase::Leader { proposal: Some(_), .. }), "{phase:?}");
+    assert_matches!(phase, Phase::Leader { proposal: Some(_), .. });
 }

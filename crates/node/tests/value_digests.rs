@@ -23,6 +23,7 @@ use proptest::{collection::vec, prelude::*};
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::json;
 use std::{
+    assert_matches,
     cell::Cell,
     collections::{BTreeMap, BTreeSet, BinaryHeap, HashMap, HashSet, LinkedList, VecDeque},
     hash::{BuildHasherDefault, DefaultHasher},
@@ -368,7 +369,7 @@ fn replica_survives_a_panic_in_the_digest() {
     let mut fixture = Fixture::new();
 
     fixture.add(13);
-    assert!(matches!(fixture.digest_now(), Err(NoDigest::Failed(_))));
+    assert_matches!(fixture.digest_now(), Err(NoDigest::Failed(_)));
     fixture.add(1);
     assert_eq!(fixture.digest_now(), Err(NoDigest::OptedOut));
     fixture.add(1);

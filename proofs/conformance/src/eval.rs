@@ -295,6 +295,7 @@ mod tests {
         program::{ARITHMETIC, Program},
         value::{CoqValue, Value},
     };
+    use std::assert_matches;
 
     fn extracted() -> Program {
         let text = include_str!("../../extracted/core.json");
@@ -357,11 +358,11 @@ mod tests {
     fn deep_or_long_evaluation_is_an_error() {
         let long = vec![0_u64; 5_000];
         let deep = call("length", vec![long.encode()]).expect_err("it is too deep");
-        assert!(matches!(deep, Error::Limit { max: DEPTH_MAX, .. }), "{deep}");
+        assert_matches!(deep, Error::Limit { max: DEPTH_MAX, .. });
 
         let endless = call("eqb", vec![u64::MAX.encode(), u64::MAX.encode()]);
         let endless = endless.expect_err("it takes too long");
-        assert!(matches!(endless, Error::Limit { max: STEPS_MAX, .. }), "{endless}");
+        assert_matches!(endless, Error::Limit { max: STEPS_MAX, .. });
     }
 
     #[test]

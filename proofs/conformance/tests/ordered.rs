@@ -23,7 +23,7 @@ use proptest::{
     test_runner::{Config, RngAlgorithm, TestError, TestRng, TestRunner},
 };
 use serde::{Deserialize, Serialize};
-use std::{cell::RefCell, collections::BTreeSet, sync::Arc};
+use std::{assert_matches, cell::RefCell, collections::BTreeSet, sync::Arc};
 
 /// Steps of one run.
 const STEPS_MAX: usize = 150;
@@ -418,9 +418,9 @@ fn candidate_drops_the_same_answers_as_the_proved_one() {
         })
     };
 
-    assert!(matches!(compare(oracle()).unwrap().consensus.phase, Phase::Leader { .. }));
+    assert_matches!(compare(oracle()).unwrap().consensus.phase, Phase::Leader { .. });
     let keeps_all = changed(&[changes::Change::Skip("on_order_timer", "usable_answers")]);
-    assert!(matches!(compare(keeps_all), Err(Mismatch::Differs { .. })));
+    assert_matches!(compare(keeps_all), Err(Mismatch::Differs { .. }));
 }
 
 /// rm1 forwards an update that depends on a lost one, before it has passed the gap itself. Random runs do not

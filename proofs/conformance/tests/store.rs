@@ -20,7 +20,7 @@ use chinwag_service::{
 };
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use serde_json::json;
-use std::collections::BTreeMap;
+use std::{assert_matches, collections::BTreeMap};
 
 const RUNS: u64 = 24;
 const ACTIONS_PER_RUN: u64 = 80;
@@ -97,7 +97,7 @@ fn seeded_bugs_of_merging_are_found() {
         let run = |seed| Run::new(&oracle, seed, Some(bug), &mut Counts::default()).finish();
         let result = (0..RUNS).try_for_each(run);
 
-        assert!(matches!(result, Err(Mismatch::Differs { .. })), "{bug:?}: {result:?}");
+        assert_matches!(result, Err(Mismatch::Differs { .. }), "{bug:?}: {result:?}");
     }
 }
 

@@ -10,7 +10,7 @@ use chinwag_proto::{
     node::ReplicaNode,
 };
 use chinwag_service::demos::Counter;
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -126,6 +126,6 @@ fn blocked_records_leave_room_for_other_updates() {
     roaming.update(1).unwrap();
     cluster.pass(2_000 * MS);
 
-    assert!(matches!(too_early, ClientError::Refused(Refusal::Overloaded)), "{too_early}");
+    assert_matches!(too_early, ClientError::Refused(Refusal::Overloaded));
     assert_eq!(contents(&cluster), [(302, 4 * BLOCKED_MAX, 2); 4]);
 }

@@ -13,7 +13,7 @@ use chinwag_service::{
     store::{Store, StoreAnswer, StoreOp, StoreQuery},
 };
 use chinwag_simulator::cluster::clients::RETRY_AFTER;
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -231,8 +231,9 @@ fn dependencies_on_some_replica_are_not_reported_as_lost() {
     let mut client = cluster.client(2, TIMEOUT);
     client.merge_token(&token).unwrap();
     client.set_route(Route::Only(ReplicaId(1)));
-    assert!(
-        matches!(client.query(()), Err(ClientError::TimedOut { .. })),
+    assert_matches!(
+        client.query(()),
+        Err(ClientError::TimedOut { .. }),
         "rm0 holds it, rm1 is silent"
     );
 
@@ -272,7 +273,7 @@ fn timeout_without_evidence_reports_no_lost_updates() {
     client.merge_token(&token).unwrap();
     cluster.cut_off(1);
 
-    assert!(matches!(client.query(()), Err(ClientError::TimedOut { .. })));
+    assert_matches!(client.query(()), Err(ClientError::TimedOut { .. }));
 }
 
 #[test]
@@ -293,8 +294,9 @@ fn update_with_lost_dependencies_names_them() {
     let mut client = accepting.client(1, TIMEOUT);
     client.merge_token(&lose_two_updates(&accepting)).unwrap();
     client.update(1).unwrap();
-    assert!(
-        matches!(client.query(()), Err(ClientError::DependencyUnavailable(_))),
+    assert_matches!(
+        client.query(()),
+        Err(ClientError::DependencyUnavailable(_)),
         "a query cannot see the blocked update"
     );
 }
@@ -364,7 +366,7 @@ fn token_is_valid_only_in_its_cluster() {
     let zero = setup.codec.membership.zero();
     let mut other = Session::new(setup, zero);
     assert!(other.merge_token(&token).is_err());
-    assert!(matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken)));
+    assert_matches!("nonsense".parse::<SessionToken>(), Err(SessionError::NotAToken));
     assert!(serde_json::from_str::<SessionToken>("\"cw0\"").is_err());
 }
 
@@ -375,5 +377,5 @@ fn fresh_read_without_a_fence_needs_all_replicas() {
 
     cluster.cut_off(2);
 
-    assert!(matches!(cluster.client(1, TIMEOUT).synchronize(), Err(ClientError::NoFence)));
+    assert_matches!(cluster.client(1, TIMEOUT).synchronize(), Err(ClientError::NoFence));
 }

@@ -16,7 +16,7 @@ use chinwag_proto::{
 };
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use chinwag_simulator::{machine::Node, plan::STORE};
-use std::{task::Waker, time::Duration};
+use std::{assert_matches, task::Waker, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_MS: i64 = 3_600_000;
@@ -191,7 +191,7 @@ fn recent_value_expires_although_its_write_is_late() {
     site.0.pass(2 * SECOND);
 
     let replies = site.0.take_replies();
-    assert!(matches!(replies[..], [Packet::Message(Message::UpdateReply { .. })]), "{replies:?}");
+    assert_matches!(replies[..], [Packet::Message(Message::UpdateReply { .. })], "{replies:?}");
     assert!(!site.stored("login")[0]);
 }
 
@@ -391,7 +391,7 @@ fn refused_read_fails_before_its_timeout() {
 
     let result = site.0.client(0, 60 * SECOND).query(StoreQuery::Lookup("login".into()));
 
-    assert!(matches!(result, Err(ClientError::Refused(Refusal::NoQuorum))), "{result:?}");
+    assert_matches!(result, Err(ClientError::Refused(Refusal::NoQuorum)));
     assert!(Duration::from_micros(site.0.cluster().now - began) < 5 * SECOND);
 }
 
@@ -437,7 +437,7 @@ fn member_goes_by_its_own_clock_if_its_only_peer_is_behind() {
 
     // The member has a quorum, so the client must keep trying.
     let result = site.0.client_of(0, 2 * SECOND).query(StoreQuery::Lookup("login".into()));
-    assert!(matches!(result, Err(ClientError::Refused(Refusal::Overloaded))), "{result:?}");
+    assert_matches!(result, Err(ClientError::Refused(Refusal::Overloaded)));
     assert!(site.stored("login")[0]);
 }
 

@@ -9,6 +9,7 @@
 use crate::support::{find_in, seeded_bug, violation};
 use chinwag_model_catalogue::shard::Shard;
 use chinwag_simulator::{End, Feature, Plan, campaign, plan::generate, run};
+use std::assert_matches;
 
 /// Returns a plan of three replicas, two users, two gateways and one subscriber.
 fn plan(rest: &str) -> Plan {
@@ -181,10 +182,7 @@ fn checked_writes_replace_the_values_of_other_sessions() {
     {
         let _bug = chinwag_node::seeded_bugs::RuntimeSwitch::SkipsCheck.activate();
         let end = run(&plan, None, false).end;
-        assert!(
-            matches!(&end, End::Violated(what) if what.starts_with("a write replaces all")),
-            "{end:?}"
-        );
+        assert_matches!(&end, End::Violated(what) if what.starts_with("a write replaces all"));
     }
 }
 
@@ -209,10 +207,7 @@ fn writes_replace_the_latest_values_or_those_of_their_context() {
 
         let _bug = chinwag_node::seeded_bugs::RuntimeSwitch::SkipsCatchUp.activate();
         let end = run(&plan, None, false).end;
-        assert!(
-            matches!(&end, End::Violated(what) if what.starts_with("a write replaces all")),
-            "{end:?}"
-        );
+        assert_matches!(&end, End::Violated(what) if what.starts_with("a write replaces all"));
     }
 }
 

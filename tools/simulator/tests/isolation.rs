@@ -18,7 +18,7 @@ use chinwag_service::{
     demos::{BankAccount, BankOp},
     store::{Store, StoreOp, StoreQuery},
 };
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 type Bank = SharedCluster<BankAccount>;
 
@@ -117,10 +117,7 @@ fn lost_session_leaves_a_sent_update_open() {
     session.start_over(cluster.now());
 
     let result = session.poll_completion().unwrap().result;
-    assert!(
-        matches!(result, Err(ClientError::SessionLost { may_take_effect: true })),
-        "{result:?}"
-    );
+    assert_matches!(result, Err(ClientError::SessionLost { may_take_effect: true }));
 }
 
 #[test]
@@ -200,7 +197,7 @@ fn readers_writers_and_watchers_begin_again_within_five_seconds() {
             result = run(&cluster, &mut session, &mut socket, call());
         }
 
-        assert!(matches!(result, Err(ClientError::SessionLost { .. })), "{result:?}");
+        assert_matches!(result, Err(ClientError::SessionLost { .. }));
         run(&cluster, &mut session, &mut socket, call()).unwrap();
         assert!(cluster.now() < deadline);
     }

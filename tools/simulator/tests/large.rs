@@ -10,7 +10,7 @@ use chinwag_proto::{
     service::{AppliedUpdate, Order, Service},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, time::Duration};
+use std::{assert_matches, collections::BTreeSet, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -150,6 +150,6 @@ fn request_beyond_the_limit_is_not_sent() {
     let mut client = client(&SharedCluster::new(1), 0);
     let text = "a".repeat(VALUE_BYTES_DEFAULT + 4_096);
 
-    assert!(matches!(client.update(text.clone()), Err(ClientError::TooLarge(_))));
-    assert!(matches!(client.query(text), Err(ClientError::TooLarge(_))));
+    assert_matches!(client.update(text.clone()), Err(ClientError::TooLarge(_)));
+    assert_matches!(client.query(text), Err(ClientError::TooLarge(_)));
 }

@@ -27,7 +27,7 @@ use proptest::{
     test_runner::{Config, TestRunner},
 };
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeMap, ops::Deref, time::Duration};
+use std::{assert_matches, collections::BTreeMap, ops::Deref, time::Duration};
 
 /// A service that keeps a sum and the ids of its updates. Unless it is `CORRECTED`, it panics above 255.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -409,10 +409,7 @@ fn client_and_replica_refuse_an_invalid_operation() {
         let error = cluster.any_client().update(op).unwrap_err();
         let refused = cluster.ask(0, first_update(2, zero.clone(), op));
 
-        assert!(
-            matches!(&error, ClientError::Invalid(reason) if reason.contains(expected)),
-            "{error}"
-        );
+        assert_matches!(&error, ClientError::Invalid(reason) if reason.contains(expected));
         assert_eq!(refused, Err(Refusal::Invalid));
     }
     assert_eq!(cluster.host(0).status().replica_ts, zero);
@@ -492,7 +489,7 @@ fn leader_with_a_failed_update_declines_immediate_ones() {
 
     let error = ann.update(Op::AddImmediately(1)).unwrap_err();
 
-    assert!(matches!(error, ClientError::Declined(_)), "{error}");
+    assert_matches!(error, ClientError::Declined(_));
 }
 
 #[test]
@@ -518,7 +515,7 @@ fn panic_in_settled_ends_only_further_calls() {
     client.update(Op::Add(4)).unwrap();
 
     assert_eq!(cluster.final_sums(), [4, 4]);
-    assert!(matches!(cluster.reports()[..], [PanicReport::Settling(_), PanicReport::Settling(_)]));
+    assert_matches!(cluster.reports()[..], [PanicReport::Settling(_), PanicReport::Settling(_)]);
     assert_eq!(cluster.host(0).status().log, 0);
 }
 
@@ -679,5 +676,5 @@ fn random_schedules_find_a_covered_failed_record() {
 
     let found = TestRunner::new_with_rng(config, rng).run(&vec(step(), 0..40), play);
 
-    assert!(matches!(found, Err(TestError::Fail(..))), "{found:?}");
+    assert_matches!(found, Err(TestError::Fail(..)));
 }

@@ -12,7 +12,7 @@ use chinwag_proto::{
 use chinwag_service::demos::{BankAccount, BankOp};
 use chinwag_simulator::machine::disk::SimStorage;
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 const MS: Duration = Duration::from_millis(1);
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -103,7 +103,7 @@ fn leader_changes_only_for_a_faster_disk() {
     });
 
     // In the fourth case, the two fast members compete until the first slow sync has ended.
-    assert!(matches!(changes, [[0, 0], [0, 0], [0, 0], [_, 0], [1, 0]]), "{changes:?}");
+    assert_matches!(changes, [[0, 0], [0, 0], [0, 0], [_, 0], [1, 0]]);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn recovered_disks_delay_no_failover() {
     cluster.send_update(1, update(0, 0, BankOp::Withdraw(5)));
     cluster.pass(LEADER_TIMEOUT + LEADER_STAGGER + 150 * MS);
 
-    assert!(matches!(reported, [Some(300), _, None]), "{reported:?}");
+    assert_matches!(reported, [Some(300), _, None]);
     assert!(cluster.host(1).status().leads);
 }
 

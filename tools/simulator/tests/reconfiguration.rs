@@ -11,6 +11,7 @@ use chinwag_simulator::{
     cluster::machine_of,
     plan::fault::{Fault, Machines},
 };
+use std::assert_matches;
 
 fn cluster(replicas: u64) -> World {
     World::busy(&format!("replicas {replicas}"))
@@ -52,7 +53,7 @@ fn wrong_address_leaves_a_cluster_of_one_unchanged() {
     world.inject(Fault::Join { machine: 1, is_misplaced: true });
     world.wait(|world| world.node(1).error.is_some());
 
-    assert!(matches!(world.node(1).error, Some(HostError::Unreached { .. })));
+    assert_matches!(world.node(1).error, Some(HostError::Unreached { .. }));
     assert_eq!(world.configuration().epoch, 0);
     wait_for_an_ordered_update(&mut world);
     world.finish();

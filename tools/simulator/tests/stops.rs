@@ -18,7 +18,7 @@ use chinwag_service::{
     store::{Store, StoreOp},
 };
 use chinwag_simulator::plan::{STORE, fault::Fault};
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 type Bank = SharedCluster<BankAccount>;
 
@@ -103,7 +103,7 @@ fn unconfirmed_stop_refuses_updates_and_ends() {
 
     begin_stop(&cluster, 0, 60_000);
 
-    assert!(matches!(deposit(&cluster, 0), Err(ClientError::Refused(Refusal::ReadOnly))));
+    assert_matches!(deposit(&cluster, 0), Err(ClientError::Refused(Refusal::ReadOnly)));
     assert!(time_of_stop(&cluster, &[0]) > HANDOVER_TIMEOUT - SECOND);
 }
 

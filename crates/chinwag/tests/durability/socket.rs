@@ -15,6 +15,7 @@ use chinwag_runtime::{
     server::{RECEIVE_FAILURES_MAX, serve},
 };
 use std::{
+    assert_matches,
     cell::Cell,
     collections::VecDeque,
     io,
@@ -118,7 +119,7 @@ fn socket_errors_are_counted_and_fatal_only_if_persistent() {
     let incoming = vec![Err(9); RECEIVE_FAILURES_MAX as usize + 1].into();
     let mut closed = ScriptedSocket::new(incoming, &stop);
     let ended = serve(&mut host, &mut closed, &clock, &no_addresses, &stop);
-    assert!(matches!(ended, Err(ServerError::Io(error)) if error.raw_os_error() == Some(9)));
+    assert_matches!(ended, Err(ServerError::Io(error)) if error.raw_os_error() == Some(9));
 }
 
 /// A clock that advances by a fixed step whenever it is read.

@@ -7,7 +7,7 @@ use chinwag_node::{
     replica::{CHECKPOINT_RETRY_INTERVAL, SPACE_RETRY_INTERVAL},
 };
 use chinwag_proto::Refusal;
-use std::sync::Arc;
+use std::{assert_matches, sync::Arc};
 
 /// The size of the disk in bytes: enough for the storage's reserve, one journal extent and a little more.
 const SPACE: usize = 8_700;
@@ -110,7 +110,7 @@ fn checkpoint_is_postponed_on_a_full_disk() {
 
     host.storage_mut::<OnDisk>().disk().space = Some(0);
     let full = host.checkpoint();
-    assert!(matches!(full, Err(HostError::Storage(StorageError::NoSpace { .. }))));
+    assert_matches!(full, Err(HostError::Storage(StorageError::NoSpace { .. })));
 
     host.storage_mut::<OnDisk>().disk().space = Some(SPACE);
     assert!(is_reply(&send(&mut host, MS, &update(2)).unwrap()[1].1));

@@ -3,6 +3,7 @@
 
 use super::identity;
 use chinwag_node::storage::{Disk, FaultyDisk, FileStorage, Storage, StorageError, journal_number};
+use std::assert_matches;
 
 /// Returns the disk after each step of two checkpoints, with the number of batches that it has.
 fn moments() -> Vec<(FaultyDisk, usize)> {
@@ -58,7 +59,7 @@ fn mixed_copy_is_refused_or_has_all_that_its_oldest_file_had() {
                 );
             }
             Err(error) => {
-                assert!(matches!(error, StorageError::Corrupt { .. }), "copy {choice}: {error}")
+                assert_matches!(error, StorageError::Corrupt { .. }, "copy {choice}: {error}")
             }
         }
     }

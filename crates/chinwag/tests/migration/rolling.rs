@@ -8,7 +8,7 @@ use chinwag::{
     testing::Cluster,
 };
 use serde::{Deserialize, Serialize};
-use std::time::Duration;
+use std::{assert_matches, time::Duration};
 
 const WAIT: Duration = Duration::from_secs(30);
 
@@ -146,7 +146,7 @@ fn old_subscriber_continues_until_a_new_variant() {
 
     assert_eq!(*known.updates[0].op, compact::Op::Add(compact::amount(5)));
     assert_eq!(known.answer, Some(compact::amount(5)));
-    assert!(matches!(next(&subscriber), Err(ClientError::UnreadableAnswer(_))));
+    assert_matches!(next(&subscriber), Err(ClientError::UnreadableAnswer(_)));
 }
 
 #[test]
@@ -171,7 +171,7 @@ fn old_subscriber_gets_migrated_answers() {
     new.client().update(cents::Op::Add(cents::amount(1))).unwrap();
 
     assert_eq!((kind, updates, answer), (NotificationKind::TooOld, vec![], Some(named::amount(5))));
-    assert!(matches!(next(&subscriber), Err(ClientError::Refused(Refusal::OtherVersion { .. }))));
+    assert_matches!(next(&subscriber), Err(ClientError::Refused(Refusal::OtherVersion { .. })));
 }
 
 /// The renewal of a lock needs the outcome, which has its fencing token.

@@ -21,7 +21,7 @@ use chinwag_service::{
     store::{Page, Store, StoreOp, StoreQuery},
 };
 use std::{
-    fs,
+    assert_matches, fs,
     os::unix::fs::PermissionsExt,
     path::PathBuf,
     process::Output,
@@ -195,20 +195,20 @@ fn restore_keeps_all_updates_seen_before_the_backup() {
         with_newer.merge_token(lost).unwrap();
         with_newer.merge_token(&client.token()).unwrap();
         let query = with_newer.query(StoreQuery::Keys(Page::default()));
-        assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
+        assert_matches!(query, Err(ClientError::Refused(Refusal::Restored)));
         client.merge_token(lost).unwrap();
         let caught_up = client.catch_up();
-        assert!(matches!(caught_up, Err(ClientError::Refused(Refusal::Restored))), "{caught_up:?}");
+        assert_matches!(caught_up, Err(ClientError::Refused(Refusal::Restored)));
 
         let client = cluster.client::<Store>(TIMEOUT);
         client.merge_token(lost).unwrap();
         let query = client.query(StoreQuery::Keys(Page::default()));
-        assert!(matches!(query, Err(ClientError::Refused(Refusal::Restored))), "{query:?}");
+        assert_matches!(query, Err(ClientError::Refused(Refusal::Restored)));
         let update = client.update(StoreOp::Delete("k0".into()));
-        assert!(matches!(update, Err(ClientError::Refused(Refusal::Restored))), "{update:?}");
+        assert_matches!(update, Err(ClientError::Refused(Refusal::Restored)));
         client.subscribe(&StoreQuery::Lookup("k0".into()), Since::Now).unwrap();
         let next = client.next_notification(TIMEOUT);
-        assert!(matches!(next, Err(ClientError::Refused(Refusal::Restored))), "{next:?}");
+        assert_matches!(next, Err(ClientError::Refused(Refusal::Restored)));
     }
     assert_eq!(history.check(), Ok(()));
     cluster.wait_until_all_agree::<Store>();

@@ -12,7 +12,7 @@ use chinwag_runtime::client::blocking::Client;
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
-    fs,
+    assert_matches, fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     sync::LazyLock,
@@ -462,7 +462,7 @@ fn deleting_keys_frees_a_disk_that_another_program_filled() {
     // Hundreds of puts can still fit into the preallocated part of the journal.
     fs::write(format!("{tables}/filler"), vec![1; 32 << 20]).unwrap_err();
     let refusal = (0..10_000).find_map(|_| client.update(put(0)).err());
-    assert!(matches!(refusal, Some(ClientError::Refused(Refusal::DiskFull))), "{refusal:?}");
+    assert_matches!(refusal, Some(ClientError::Refused(Refusal::DiskFull)));
     update_in_batches((100..stored).map(|key| StoreOp::Delete(key.to_string())).collect());
 
     update_when_there_is_space(&client, &put(0));

@@ -6,7 +6,7 @@
 //! consistent unless it has one of the four kinds of [`Violation`] (Bouajjani, Enea, Guerraoui and Hamza,
 //! "On verifying causal consistency", POPL 2017). This implies the four session guarantees.
 
-use std::collections::BTreeMap;
+use std::{assert_matches, collections::BTreeMap};
 
 /// The result of a write, as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +178,7 @@ fn read_from_the_future_is_rejected() {
     history.read("ann", "door", Some("open"));
     history.write("ann", "door", "open", Outcome::Committed);
 
-    assert!(matches!(history.check(), Err(Violation::Cycle { .. })));
+    assert_matches!(history.check(), Err(Violation::Cycle { .. }));
 }
 
 #[test]
@@ -187,7 +187,7 @@ fn value_of_a_failed_write_is_rejected() {
     history.write("ann", "door", "open", Outcome::Failed);
     history.read("bob", "door", Some("open"));
 
-    assert!(matches!(history.check(), Err(Violation::Unwritten { .. })));
+    assert_matches!(history.check(), Err(Violation::Unwritten { .. }));
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn overwritten_value_is_rejected() {
 
     history.read("bob", "count", Some("149"));
 
-    assert!(matches!(history.check(), Err(Violation::Overwritten { .. })));
+    assert_matches!(history.check(), Err(Violation::Overwritten { .. }));
 }
 
 #[test]
@@ -212,7 +212,7 @@ fn effect_without_its_cause_is_rejected() {
     history.write("bob", "reply", "yes", Outcome::Committed);
     history.read_all("eve", vec![("question".into(), None), ("reply".into(), Some("yes".into()))]);
 
-    assert!(matches!(history.check(), Err(Violation::Missing { .. })));
+    assert_matches!(history.check(), Err(Violation::Missing { .. }));
 }
 
 #[test]

@@ -7,6 +7,7 @@
 
 use super::proxy::{CLIENTS, End};
 use std::{
+    assert_matches,
     collections::BTreeMap,
     fs,
     net::SocketAddr,
@@ -84,5 +85,5 @@ fn socket_belongs_to_the_end_of_its_process() {
     senders.place(std::process::id(), End::Replica(4));
 
     assert_eq!(senders.end_of(address), End::Replica(4));
-    assert!(matches!(Senders::default().end_of(address), End::Client(_)));
+    assert_matches!(Senders::default().end_of(address), End::Client(_));
 }

@@ -14,6 +14,7 @@ use chinwag_service::{
 };
 use serde_json::json;
 use std::{
+    assert_matches,
     collections::BTreeSet,
     fs,
     sync::atomic::{AtomicI64, Ordering::Relaxed},
@@ -107,7 +108,7 @@ fn subscriber_leaves_a_dead_replica() {
     client.set_timeout(Duration::ZERO);
     let next =
         client.notifications().find(|next| !next.as_ref().is_ok_and(super::is_about_contact));
-    assert!(matches!(next, Some(Err(ClientError::TimedOut { .. }))));
+    assert_matches!(next, Some(Err(ClientError::TimedOut { .. })));
 }
 
 #[test]

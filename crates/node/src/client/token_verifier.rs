@@ -476,6 +476,7 @@ mod tests {
     use super::*;
     use crate::replica::fixtures::COUNTER;
     use chinwag_proto::{causal::ReplicaId, membership::Membership};
+    use std::assert_matches;
 
     #[test]
     fn token_contains_the_seen_ordered_updates() {
@@ -542,6 +543,6 @@ mod tests {
 
         let admitted = verifier.admit(&claims, &seen);
 
-        assert!(matches!(admitted, Err(SessionError::NotIssued)));
+        assert_matches!(admitted, Err(SessionError::NotIssued));
     }
 }

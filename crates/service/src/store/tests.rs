@@ -8,6 +8,7 @@ use chinwag_proto::{
 };
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
 use std::{
+    assert_matches,
     collections::BTreeMap,
     ops::Range,
     sync::{
@@ -852,7 +853,7 @@ fn pass_of_folds_delays_no_eviction() {
     let lease = StoreOp::Lock { key: name(0), holder: key(), ttl_ms: 25, fence: None };
     with_update(201, 0, &lease, |update| store.apply(update));
 
-    assert!(matches!(store.tick(&store.timeouts()), Some(StoreOp::Evict(_))));
+    assert_matches!(store.tick(&store.timeouts()), Some(StoreOp::Evict(_)));
 }
 
 #[test]

@@ -4,6 +4,7 @@ use super::check_cli::{assert_exit, check, stdout};
 use chinwag_models::seeded_bugs::{self, Expected, SEEDED_BUGS, SeededBug};
 use serde_json::Value;
 use std::{
+    assert_matches,
     io::{BufRead, BufReader, Lines, Read, Write},
     net::TcpStream,
     process::{Child, ChildStdout, Command, Stdio},
@@ -81,7 +82,7 @@ impl Explorer {
                     .1
                     .to_owned();
             }
-            assert!(matches!(self.process.child.try_wait(), Ok(None)), "the explorer has ended");
+            assert_matches!(self.process.child.try_wait(), Ok(None), "the explorer has ended");
             thread::sleep(Duration::from_millis(10));
         }
     }

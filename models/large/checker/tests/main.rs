@@ -13,6 +13,7 @@ use chinwag_model_checker::{
 use naive::{Counted, explore};
 use stateright::{Checker, Model};
 use std::{
+    assert_matches,
     collections::BTreeMap,
     sync::{Arc, atomic::AtomicBool},
     time::Duration,
@@ -386,8 +387,8 @@ fn a_dead_message_that_a_crash_revives_is_found() {
 
     let error = check_dead(&tables).expect_err("a crash loses the received messages");
 
-    assert!(matches!(error.message, toy::Message::Heard { .. }), "{error:?}");
-    assert!(matches!(error.reason, DeadReason::Revives(_)), "{error:?}");
+    assert_matches!(error.message, toy::Message::Heard { .. }, "{error:?}");
+    assert_matches!(error.reason, DeadReason::Revives(_), "{error:?}");
 }
 
 #[test]
@@ -398,7 +399,7 @@ fn dead_message_with_an_effect_is_detected() {
 
     let error = check_dead(&tables).expect_err("gossip has an effect");
 
-    assert!(matches!(error.reason, DeadReason::HasEffect(_)), "{error:?}");
+    assert_matches!(error.reason, DeadReason::HasEffect(_), "{error:?}");
 }
 
 #[test]

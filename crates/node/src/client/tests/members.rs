@@ -8,7 +8,7 @@ use crate::{
     wire::{Conflict, Description, LinkError, LostPeer},
 };
 use chinwag_proto::membership::{Configuration, Member, MemberEpoch, MemberState};
-use std::collections::BTreeMap;
+use std::{assert_matches, collections::BTreeMap};
 
 /// A fake cluster whose replicas are identified by their ports.
 struct Cluster {
@@ -257,7 +257,7 @@ fn any_seed_list_discovers_all_members() {
 
         let outcome = cluster.run(&mut session, Operation::CatchUp(None, Scope::Cluster));
 
-        assert!(matches!(outcome, Some(Ok(_))), "{list:?}: {outcome:?}");
+        assert_matches!(outcome, Some(Ok(_)), "{list:?}: {outcome:?}");
         assert_eq!(known(&session), ["rm0 1", "rm1 2", "rm2 3"], "{list:?}");
         assert_eq!(session.replicas.statuses().count(), 3, "{list:?}");
     }
@@ -334,7 +334,7 @@ fn copy_at_a_former_member_keeps_the_outcome_unknown() {
 
     session.cancel(START, update);
 
-    assert!(matches!(error(&mut session), ClientError::OutcomeUnknown { .. }));
+    assert_matches!(error(&mut session), ClientError::OutcomeUnknown { .. });
 }
 
 #[test]
@@ -360,7 +360,7 @@ fn route_to_a_former_member_fails_at_once() {
 
     let outcome = cluster.run(&mut session, Operation::Update(add(1)));
 
-    assert!(matches!(outcome, Some(Err(ClientError::NoSuchReplica(ReplicaId(0))))), "{outcome:?}");
+    assert_matches!(outcome, Some(Err(ClientError::NoSuchReplica(ReplicaId(0)))));
 }
 
 #[test]

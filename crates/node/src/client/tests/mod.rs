@@ -23,6 +23,7 @@ use chinwag_proto::{
     node::{Limits, ReplicaNode},
 };
 use chinwag_service::demos::{BankAccount, BankOp, Counter};
+use std::assert_matches;
 
 const START: Duration = Duration::ZERO;
 const TIMEOUT: Duration = REQUEST_TIMEOUT;
@@ -132,7 +133,7 @@ fn request_fails_at_once_without_any_address() {
 
     session.handle_lookup(START, 0, "rm0:7400".into(), None);
 
-    assert!(matches!(error(&mut session), ClientError::NoAddress(names) if names == ["rm0:7400"]));
+    assert_matches!(error(&mut session), ClientError::NoAddress(names) if names == ["rm0:7400"]);
 }
 
 #[test]
@@ -145,8 +146,8 @@ fn cancelled_update_in_the_queue_is_never_sent() {
     session.cancel(START, cancelled);
     session.cancel(START, query);
 
-    assert!(matches!(error(&mut session), ClientError::EarlierUpdatePending));
-    assert!(matches!(error(&mut session), ClientError::TimedOut { .. }));
+    assert_matches!(error(&mut session), ClientError::EarlierUpdatePending);
+    assert_matches!(error(&mut session), ClientError::TimedOut { .. });
     let sent: Vec<_> = sent_updates(&mut session).iter().map(|update| update.op.clone()).collect();
     assert_eq!(sent, [add(2)]);
 }
@@ -243,7 +244,7 @@ fn held_update_fails_if_its_reply_would_be_late() {
 
     assert_eq!(sent_updates(&mut session), []);
     assert!(session.poll_completion().unwrap().result.is_ok());
-    assert!(matches!(error(&mut session), ClientError::Refused(Refusal::Overloaded)));
+    assert_matches!(error(&mut session), ClientError::Refused(Refusal::Overloaded));
 }
 
 #[test]
@@ -348,7 +349,7 @@ fn flush_ends_with_the_abandoned_update() {
 
     acknowledge(&mut session, abandoned);
 
-    assert!(matches!(session.poll_completion().unwrap().result, Ok(Output::Done)));
+    assert_matches!(session.poll_completion().unwrap().result, Ok(Output::Done));
 }
 
 #[test]
@@ -360,7 +361,7 @@ fn flush_retries_an_update_that_its_only_replica_refused() {
     session.submit(START, Operation::Flush).unwrap();
     acknowledge(&mut session, id);
 
-    assert!(matches!(session.poll_completion().unwrap().result, Ok(Output::Done)));
+    assert_matches!(session.poll_completion().unwrap().result, Ok(Output::Done));
 }
 
 #[test]
@@ -369,7 +370,7 @@ fn full_queue_refuses_operations_until_one_ends() {
     let mut submit = || session.submit(START, Operation::Query(total()));
     let accepted: Vec<_> = (0..OPERATIONS_MAX).map(|_| submit().unwrap()).collect();
 
-    assert!(matches!(submit(), Err(ClientError::QueueFull)));
+    assert_matches!(submit(), Err(ClientError::QueueFull));
     session.cancel(START, accepted[0]);
     assert!(session.submit(START, Operation::Query(total())).is_ok());
 }
@@ -446,7 +447,7 @@ fn newer_token_does_not_hide_lost_updates() {
     session.merge_token(&token(RESTORED, RESTORED + 1)).unwrap();
     contact_restored_cluster(&mut session);
 
-    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    assert_matches!(session.check_tokens(), Err(SessionError::Lost));
     session.submit(START, Operation::Update(add(1))).unwrap();
     assert_eq!(sent_updates(&mut session), []);
 }
@@ -477,7 +478,7 @@ fn newer_session_does_not_hide_a_lost_token() {
     session.merge_token(&token(0, 6)).unwrap();
     contact_restored_cluster(&mut session);
 
-    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    assert_matches!(session.check_tokens(), Err(SessionError::Lost));
 }
 
 #[test]
@@ -491,7 +492,7 @@ fn adopted_context_does_not_hide_lost_updates() {
     contact_restored_cluster(&mut session);
 
     assert_eq!(session.seen(), newer.seen());
-    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    assert_matches!(session.check_tokens(), Err(SessionError::Lost));
 }
 
 #[test]
@@ -535,7 +536,7 @@ fn token_is_checked_although_another_one_waits_for_its_verification() {
     session.merge_token(&token(0, 6)).unwrap();
     contact_restored_cluster(&mut session);
 
-    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    assert_matches!(session.check_tokens(), Err(SessionError::Lost));
 }
 
 #[test]
@@ -550,7 +551,7 @@ fn outdated_restores_do_not_hide_the_loss_in_a_later_one() {
     let restores = [(5, RESTORED), (RESTORED + 1, second)];
     reply_in(second, &mut session, &losses_after(&restores));
 
-    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    assert_matches!(session.check_tokens(), Err(SessionError::Lost));
 }
 
 #[test]
@@ -561,7 +562,7 @@ fn later_restore_does_not_hide_the_loss_in_an_earlier_one() {
     let restores = [(5, RESTORED), (RESTORED + 1, second)];
     reply_in(second, &mut session, &losses_after(&restores));
 
-    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    assert_matches!(session.check_tokens(), Err(SessionError::Lost));
 }
 
 /// With the old status, a catch-up would merge lost updates into a session of the new timeline.
@@ -604,7 +605,7 @@ fn reply_from_before_the_restore_refutes_no_token() {
     reply_in(0, &mut session, &losses_after(&[]));
 
     assert!(session.poll_completion().is_none());
-    assert!(matches!(session.check_tokens(), Err(SessionError::Unverified)));
+    assert_matches!(session.check_tokens(), Err(SessionError::Unverified));
 }
 
 #[test]
@@ -650,7 +651,7 @@ fn earlier_update_of_a_lost_session_ends_and_hides_nothing() {
     contact_restored_cluster(&mut session);
 
     assert!(session.poll_completion().unwrap().result.is_ok());
-    assert!(matches!(session.check_tokens(), Err(SessionError::Lost)));
+    assert_matches!(session.check_tokens(), Err(SessionError::Lost));
 }
 
 #[test]

@@ -11,6 +11,7 @@ use chinwag_proto::{
     service::{AppliedUpdate, Service},
 };
 use serde::{Deserialize, Serialize};
+use std::assert_matches;
 
 fn refuse(session: &mut Session, id: RequestId, period: Period) {
     reply(session, Message::Refused { id, reason: Refusal::OutsideWindow { period } });
@@ -70,7 +71,7 @@ fn unanswered_update_expires_and_its_session_continues() {
     session.submit(START, Operation::Update(add(2))).unwrap();
     sent.extend(sent_updates(&mut session));
 
-    assert!(matches!(outcome, ClientError::OutcomeUnknown { .. }), "{outcome}");
+    assert_matches!(outcome, ClientError::OutcomeUnknown { .. });
     let sent: Vec<_> = sent.iter().map(|update| (update.op.clone(), update.period)).collect();
     assert_eq!(sent, [(add(1), 7), (add(1), 7), (add(2), 40)]);
 }
@@ -120,7 +121,7 @@ fn keyed_update_has_the_period_of_its_token() {
     sent.extend(sent_updates(&mut session));
 
     assert_eq!(periods(&sent), [7]);
-    assert!(matches!(error(&mut session), ClientError::Refused(Refusal::OutsideWindow { .. })));
+    assert_matches!(error(&mut session), ClientError::Refused(Refusal::OutsideWindow { .. }));
     assert_eq!(session.token(), session_in(41).token());
 }
 

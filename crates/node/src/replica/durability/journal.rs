@@ -764,6 +764,7 @@ mod tests {
         protocol::empty_replica,
         replica::fixtures::{COUNTER, Parts, config},
     };
+    use std::assert_matches;
 
     #[test]
     fn unsound_snapshot_is_not_stored() {
@@ -771,7 +772,7 @@ mod tests {
 
         let end = journal.begin_checkpoint_from_snapshot(&mut empty_replica(COUNTER, 17)).unwrap();
 
-        assert!(matches!(end, Some(CheckpointOutcome::Unencodable(_))), "{end:?}");
+        assert_matches!(end, Some(CheckpointOutcome::Unencodable(_)));
         assert_eq!(journal.load().unwrap().root, None);
     }
 }

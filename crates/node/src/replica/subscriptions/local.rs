@@ -488,6 +488,7 @@ mod tests {
         wire::{ClusterId, SessionToken},
     };
     use chinwag_proto::membership::Membership;
+    use std::assert_matches;
 
     #[test]
     fn newer_claim_does_not_hide_a_lost_one() {
@@ -500,6 +501,6 @@ mod tests {
 
         let opened = Issuer { secret, gaps, ..Issuer::default() }.open(&since, codec);
 
-        assert!(matches!(opened, Err(SessionError::Lost)));
+        assert_matches!(opened, Err(SessionError::Lost));
     }
 }

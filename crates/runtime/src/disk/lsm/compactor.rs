@@ -305,7 +305,7 @@ fn jittered(longest: Duration) -> Duration {
 mod tests {
     use super::*;
     use crate::disk::lsm::files::TreeFiles;
-    use std::fs;
+    use std::{assert_matches, fs};
 
     #[test]
     fn scrub_repairs_files_and_parity_and_reports_the_rest() {
@@ -342,7 +342,7 @@ mod tests {
 
         let result = Compactor::new(Arc::clone(&shared)).compact(false);
 
-        assert!(matches!(result, Err(StorageError::Unreadable(_))), "{result:?}");
+        assert_matches!(result, Err(StorageError::Unreadable(_)));
         assert!(shared.files.damage().is_some() && shared.files.check_writable().is_ok());
     }
 }

@@ -136,6 +136,7 @@ mod tests {
         node::ReplicaNode,
     };
     use chinwag_service::demos::OrSet;
+    use std::assert_matches;
 
     const CLUSTER: Membership = Membership::new(3);
 
@@ -195,7 +196,7 @@ mod tests {
 
         let failure = downloaded(&other).err();
 
-        assert!(matches!(failure, Some(Failure::Useless(cause)) if cause.contains("other types")));
+        assert_matches!(failure, Some(Failure::Useless(cause)) if cause.contains("other types"));
     }
 
     #[test]
