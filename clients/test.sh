@@ -140,7 +140,7 @@ print(*(replica["api"][:-3] for replica in json.load(sys.stdin)["replicas"]))' <
 build_programs() {
   [[ -z ${CHINWAG:-} || (-z $quick && -z ${DRIVER:-}) ]] || return 0
 
-  cargo build --locked --quiet --workspace --bins --examples
+  cargo build --locked --quiet --workspace --exclude=chinwag-check --bins --examples
   programs=$(cargo metadata --locked --format-version 1 --no-deps |
     python3 -c 'import json, sys; print(json.load(sys.stdin)["target_directory"])')/debug
   : "${CHINWAG:=$programs/chinwag}" "${DRIVER:=$programs/examples/driver}"

@@ -1,7 +1,7 @@
-"""Follows docs/use/write-a-service.md in a new project, which depends on chinwag by path, and then by git URL.
+"""Follows docs/use/write-a-service.md in new projects, which depend on chinwag by path and by git URL.
 
-Cargo ignores the lock file of a dependency, so such a project gets the newest release of each crate. This check can
-therefore begin to fail without any commit.
+Cargo ignores the lock file of a dependency, so such a project gets the newest release of each crate. This
+check can therefore begin to fail without any commit.
 """
 
 import json
@@ -22,7 +22,9 @@ PAGE = ROOT / "docs/use/write-a-service.md"
 def run(directory: Path, *command: str | Path) -> str:
     """Runs a command, and returns its output. Exits if it fails."""
     variables = {"CARGO_TARGET_DIR": str(TARGET), "CARGO_INCREMENTAL": "0", "CARGO_PROFILE_DEV_DEBUG": "0"}
-    done = subprocess.run(command, cwd=directory, env=os.environ | variables, stdout=subprocess.PIPE, text=True)
+    done = subprocess.run(
+        command, cwd=directory, env=os.environ | variables, stdout=subprocess.PIPE, text=True
+    )
     if done.returncode:
         sys.exit(f"{done.stdout}`{' '.join(map(str, command))}` has failed in {directory.name}/")
     return done.stdout
@@ -75,7 +77,9 @@ def write_and_read(project: Path) -> None:
 
 def by_git_url(project: Path, clone: Path) -> None:
     """Follows steps 1 and 2 of the page, in which the library has none of its features."""
-    dependencies, count = re.subn(r'path = "[^"]+"', f'git = "{clone.as_uri()}"', block_with("[dependencies]"))
+    dependencies, count = re.subn(
+        r'path = "[^"]+"', f'git = "{clone.as_uri()}"', block_with("[dependencies]")
+    )
     assert count, "the page names no dependency by its path"
     create(project, dependencies, block_with("fn main()"))
 

@@ -2,8 +2,9 @@
 
     scripts/released.py STEP...
 
-The steps samples, rust and calls compile nothing of that commit. The steps items, cluster and clients build it once,
-in target/released, and pages and machines follow its book. `released_pages.py` and `released_rust.py` have two steps.
+The steps samples, rust and calls compile nothing of that commit. The steps items, cluster and clients build
+it once, in target/released, and pages and machines follow its book. `released_pages.py` and
+`released_rust.py` have two steps.
 """
 
 import os
@@ -27,7 +28,7 @@ PROGRAM = TARGET / "debug/chinwag"
 RELEASE = tomllib.loads((ROOT / ".ci/released.toml").read_text())
 COMMIT = RELEASE["commit"]
 SAMPLES = "crates/cli/tests/compatibility/releases"
-#: The Rust items that the released book shows. Only a build of that commit can list them, which the gate lacks.
+#: The Rust items that the released book shows. Listing them takes a build of that commit, which is slow.
 ITEMS = ROOT / ".ci" / released_rust.ITEMS
 
 #: Shares the build of the product's tests. `check` has fewer features of clap, so it would be compiled again.
