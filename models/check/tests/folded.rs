@@ -1,5 +1,6 @@
 //! The folded form alone. In a normal search, the compact form runs first, and would hide its wrong passes.
 
+use crate::compact::small_clusters;
 use chinwag_models::{
     Transcript,
     clusters::{CLUSTERS, Cluster},
@@ -49,18 +50,21 @@ fn doubt(model: &ClusterModel) -> Option<Doubt> {
 
 #[test]
 fn correct_protocol_passes() {
-    for cluster in CLUSTERS {
-        assert_eq!(doubt(&folded(*cluster, Variant::CORRECT)), None, "{}", cluster.name);
-    }
+    small_clusters().iter().for_each(assert_passes_and_covers);
 }
 
 #[test]
-fn each_compact_state_lies_inside_a_cloud() {
-    for cluster in CLUSTERS {
-        let [all, covered] = count_covered_states(&folded(*cluster, Variant::CORRECT));
+#[ignore = "slow: repeats the search of all models"]
+fn correct_protocol_passes_in_all_models() {
+    CLUSTERS.iter().for_each(assert_passes_and_covers);
+}
 
-        assert!(all > 0 && covered == all, "{}: {covered} of {all}", cluster.name);
-    }
+/// The folded form passes, and each state of the compact form lies inside one of its clouds.
+fn assert_passes_and_covers(cluster: &Cluster) {
+    assert_eq!(doubt(&folded(*cluster, Variant::CORRECT)), None, "{}", cluster.name);
+
+    let [all, covered] = count_covered_states(&folded(*cluster, Variant::CORRECT));
+    assert!(all > 0 && covered == all, "{}: {covered} of {all}", cluster.name);
 }
 
 #[test]

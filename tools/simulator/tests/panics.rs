@@ -643,7 +643,7 @@ fn play(steps: Vec<Step>) -> Result<(), TestCaseError> {
 
 #[test]
 fn overflows_break_no_guarantee_in_random_schedules() {
-    // A debug build runs fewer schedules. The nightly part `simulation` runs all of them in an optimised build.
+    // A debug build runs fewer schedules. The part `simulation` runs all of them in an optimised build.
     let schedules = if cfg!(debug_assertions) { SCHEDULES / 8 } else { SCHEDULES };
     let mut runner =
         TestRunner::new(Config { failure_persistence: None, ..Config::with_cases(schedules) });
