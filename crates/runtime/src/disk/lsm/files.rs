@@ -445,7 +445,11 @@ impl TreeFiles {
 
 fn parse_list(path: &Path) -> Option<List> {
     let reader = sfa::Reader::new(path).ok()?;
-    let section = |name: &[u8]| reader.toc().section(name)?.buf_reader(path).ok();
+    let bytes = fs::read(path).ok()?;
+    let section = |name: &[u8]| {
+        let entry = reader.toc().section(name)?;
+        bytes.get(entry.pos().try_into().ok()?..)?.get(..entry.len().try_into().ok()?)
+    };
 
     let mut levels = section(b"tables")?;
     let mut runs = Vec::new();
