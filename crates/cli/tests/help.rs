@@ -54,3 +54,14 @@ fn options_and_commands_of_other_services_are_refused() {
         assert!(output.status.code() == Some(2) && is_unknown, "{line}: {error}");
     }
 }
+
+#[test]
+fn advice_names_the_program_of_a_service() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut keygen = crate::upgrade::program("todo");
+
+    let output = keygen.arg("keygen").arg(directory.path().join("ring")).output().unwrap();
+
+    let said = String::from_utf8(output.stdout).unwrap();
+    assert!(said.contains("`todo keys issue`"), "{said}");
+}

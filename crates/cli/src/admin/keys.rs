@@ -5,7 +5,7 @@
 //! new connections. A *rotation* replaces the root key, and so invalidates all keys that were issued from it.
 //! The cryptography is in `chinwag_runtime::tls`.
 
-use crate::{CliError, admin::environment::AdminEnvironment, config_with};
+use crate::{CliError, admin::environment::AdminEnvironment, config_with, output::program_name};
 use chinwag_node::{
     admin::{ClusterView, Configure},
     config::Config,
@@ -159,8 +159,9 @@ pub fn generate(args: &KeygenArgs) -> Result<(), CliError> {
         return Ok(());
     }
     println!(
-        "{}: the operator's ring. `chinwag keys issue` makes further keys from it",
-        path.display()
+        "{}: the operator's ring. `{} keys issue` makes further keys from it",
+        path.display(),
+        program_name()
     );
     for name in members {
         println!("{}: the key of a member", path.with_added_extension(name).display());

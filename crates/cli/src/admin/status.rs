@@ -2,7 +2,7 @@
 //!
 //! Other commands share the options and the functions here that connect to a cluster and ask its replicas.
 
-use crate::{CliError, admin::listing, config_with};
+use crate::{CliError, admin::listing, config_with, output::rename_program};
 use chinwag_node::{
     client::KnownReplica,
     config::Config,
@@ -168,7 +168,7 @@ fn summary(status: &Status) -> String {
     ];
     for (is_set, flag) in flags {
         if is_set {
-            line += flag;
+            line += &rename_program(flag);
         }
     }
 

@@ -442,7 +442,8 @@ pub fn restore(RestoreArgs { backup, member: args }: &RestoreArgs) -> Result<(),
         println!("{}: joins when it starts", replica_of(other).data_dir.display());
     }
     println!(
-        "Do not repeat this for further replicas: run `chinwag init --join {address}` for them"
+        "Do not repeat this for further replicas: run `{} init --join {address}` for them",
+        output::program_name()
     );
     Ok(())
 }

@@ -202,8 +202,8 @@ pub enum ClientError {
     /// The answer exceeds the size limit.
     #[error(
         "the answer takes {bytes} bytes, which is more than four times `value_bytes_max`. Ask for less, or \
-         increase this setting. If many values of one key are the reason, an update without a session \
-         replaces them"
+         increase this setting. If a key of the store has too many concurrent values, an update \
+         without a session replaces them"
     )]
     AnswerTooLarge {
         /// The size of the answer, in bytes.
