@@ -61,6 +61,7 @@ main() {
   if [[ -z $quick && -z $released ]]; then
     interpreter=$(find_python "$oldest_python")
     install_python_client "$interpreter" "${oldest_packages[@]}"
+    start_test "$python" scenarios.py "$CHINWAG" "$DRIVER" Python asyncio
     start_django_tests
     start_cluster
     test_python
@@ -283,7 +284,7 @@ test_python() {
 # The tests cut links and wait for timeouts, so each half of them gets a cluster of its own.
 start_django_tests() {
   local test=$python_tests/test_django.py classes others
-  classes=$(grep -oP '^class \K\w+(?=\(.*TestCase\))' "$test")
+  classes=$(grep -oP '^class \K\w+(?=\(.*(TestCase|Tests)\b)' "$test")
   # Django's own tests do not depend on our commit, so the gate runs them only once.
   [[ -z $quick || -z $released ]] || classes=$(grep -v ^Django <<<"$classes")
   others=$(grep -vx CacheTests <<<"$classes")

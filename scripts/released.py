@@ -133,7 +133,6 @@ def cluster() -> None:
 
 
 def pages() -> None:
-    run("cargo", "build", "--locked", "--bin=check")
     released_pages.check(SOURCES)
 
 
@@ -176,6 +175,10 @@ def main(names: list[str]) -> bool:
         return False
     follow_upgrade_steps()
     run("cargo", "build", "--locked", *SELECTION)
+    if "pages" in names:
+        # The pages build these too, but a page has little time.
+        run("cargo", "build", "--locked", "--workspace", "--bin=chinwag")
+        run("cargo", "build", "--locked", "--bin=check")
 
     def results(lane: list[Callable[[], None]]) -> list[bool]:
         return [passes(step) for step in lane if step.__name__ in names]
