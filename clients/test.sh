@@ -61,7 +61,7 @@ main() {
   if [[ -z $quick && -z $released ]]; then
     interpreter=$(find_python "$oldest_python")
     install_python_client "$interpreter" "${oldest_packages[@]}"
-    start_test "$python" scenarios.py "$CHINWAG" "$DRIVER" Python asyncio
+    "$python" scenarios.py "$CHINWAG" "$DRIVER" Python asyncio
     start_django_tests
     start_cluster
     test_python
