@@ -75,8 +75,8 @@ struct Run {
     records: u16,
     /// Only one sequence in this many takes its last step.
     stride: usize,
-    /// The sum of the places of the steps so far in their lists. It selects those sequences, so that each
-    /// last step follows some of them.
+    /// The sum of the places of the steps so far in their lists. It selects those sequences, so that
+    /// different beginnings get different last steps.
     choices: usize,
 }
 
