@@ -179,7 +179,7 @@ def stateright_shows_each_kind_of_violation(page, program, pictures):
     for name, bug, reason in [("stateright", "answers too early", "but then reads []"),
                               ("stateright-availability", "answers once all replicas", "holds back the query"),
                               ("stateright-liveness", "assumes that sent messages arrive", "waits forever")]:
-        explorer = Explorer(program, "--seeded-bug", bug)
+        explorer = Explorer(program, "--seeded-bug", bug, addresses=2)
         try:
             page.look(1280, 700)
             page.open(explorer.stateright)

@@ -11,7 +11,7 @@ from chromium import TIMEOUT
 class Explorer:
     """The program under test."""
 
-    def __init__(self, program, *args, addresses=2):
+    def __init__(self, program, *args, addresses=1):
         self.process = subprocess.Popen(
             [program, "explore", *args, "--port", "0"],
             stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True)

@@ -126,6 +126,18 @@ fn stateright_agrees_on_an_ordered_model() {
 }
 
 #[test]
+fn stateright_checks_liveness() {
+    for bug in ["never discards records", "never acknowledges gossip"] {
+        let output =
+            check(&["--engine", "stateright", "--model", "monotonic-reads", "--seeded-bug", bug]);
+
+        // If the two checkers disagreed, the output would say DIFFERENT instead.
+        assert_exit(&output, 1);
+        assert!(stdout(&output).contains("VIOLATED"), "{bug}: {}", stdout(&output));
+    }
+}
+
+#[test]
 fn stateright_agrees_on_a_model_with_prompt_votes() {
     let output = check(&["--engine", "stateright", "--model", "remove-twice"]);
 

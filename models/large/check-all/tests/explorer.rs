@@ -1,5 +1,6 @@
 //! Tests the explorer's HTTP API. `scripts/browser.sh` tests the page itself in a browser.
 
+use super::check_cli::{assert_exit, check};
 use serde_json::{Value, json};
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -164,4 +165,9 @@ fn link_to_an_absent_event_is_reported() {
     let unseen = note("a query waits");
     assert!(unseen.as_str().is_some_and(|message| message.ends_with("is not seen on this path.")));
     assert_eq!(note("an update is applied"), Value::Null);
+}
+
+#[test]
+fn explorer_ends_at_its_memory_limit() {
+    assert_exit(&check(&["explore", "--port", "0", "--memory-limit", "1MiB"]), 3);
 }

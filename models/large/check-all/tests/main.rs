@@ -2,4 +2,3 @@
 
 mod check_cli;
 mod explorer;
-mod stateright;

@@ -7,7 +7,7 @@
 //!
 //! - [`search`]: a parallel breadth-first search. It counts states, checks safety properties, and can also
 //!   check liveness ([`Options::liveness`]).
-//! - [`InternedModel`]: a `stateright::Model`, for stateright's own checkers and its explorer.
+//! - [`InternedModel`]: a `stateright::Model`, for stateright's own checkers, and for taking single steps.
 //!
 //! | task | function |
 //! |---|---|

@@ -1,8 +1,9 @@
-//! Adapts a [`System`] to `stateright::Model`, so that stateright's checkers and its explorer can run it. The
-//! [crate documentation](crate) defines *witness*, *eager* and *fair continuation*.
+//! Adapts a [`System`] to `stateright::Model`, so that stateright's checkers can search it, and the explorer
+//! of `check-all` can take single steps. The [crate documentation](crate) defines *witness*, *eager* and
+//! *fair continuation*.
 //!
 //! The states are those of our own search, with one difference. Our search folds eager deliveries into the
-//! preceding step. Here each is a separate step, and the only one enabled, so that the explorer shows it.
+//! preceding step. Here each is a separate step, and the only one enabled, so that stateright checks it.
 //! State counts therefore agree only if [`crate::ModelOptions::eager`] is off. Verdicts always agree.
 //!
 //! Stateright can check liveness too, because "the fair continuation of this state ends correctly" is an
@@ -63,11 +64,6 @@ impl<S: System> InternedModel<S> {
         let finally = properties.iter().filter(|one| one.expectation == Expectation::Finally);
         let liveness_bits = finally.fold(0, |bits, property| bits | 1 << property.bit);
         InternedModel { properties, liveness_bits, ..self }
-    }
-
-    /// Returns the properties that stateright gets.
-    pub fn checked_properties(&self) -> impl Iterator<Item = PropertyInfo> {
-        self.properties.iter().copied()
     }
 
     /// Returns the tables of interned states and messages.
@@ -231,17 +227,8 @@ impl<S: System> Model for InternedModel<S> {
         Some(self.state(packed))
     }
 
-    fn format_action(&self, action: &Self::Action) -> String {
-        action.action().describe(&*self.tables.system)
-    }
-
-    fn format_step(&self, last: &Self::State, action: Self::Action) -> Option<String> {
-        let after = self.next_state(last, action)?.snapshot();
-        Some(last.snapshot().difference(&after, &*self.tables.system))
-    }
-
     fn properties(&self) -> Vec<Property<Self>> {
-        stateright_properties(self.checked_properties())
+        stateright_properties(self.properties.iter().copied())
     }
 }
 

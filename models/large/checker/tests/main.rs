@@ -420,20 +420,12 @@ fn progress_and_memory_use_are_reported() {
 }
 
 #[test]
-fn interned_model_is_served_with_readable_steps() {
-    // Checks only that this compiles, because running the explorer needs a port.
-    let _serve = |model: InternedModel<Toy>| model.checker().serve("localhost:0");
-
+fn interned_states_and_actions_are_readable() {
     let model = InternedModel::new(Arc::new(Toy::new(2, &[1])), ModelOptions::plain(Network::Once));
     let start = model.init_states().remove(0);
-    let (action, after) = model.next_steps(&start).remove(0);
-    assert_eq!(model.format_action(&action), "node 2 -> node 0: Remember { number: 0 }");
 
-    let step = model.format_step(&start, action).expect("the action is possible");
-    assert!(
-        step.contains("node 0 is  Server { known: 1, peers: [0, 0, 0], crashes: 0 }"),
-        "{step}"
-    );
-    assert!(step.contains("sent: node 0 -> node 2: Remembered { number: 0 }"), "{step}");
+    let (action, after) = model.next_steps(&start).remove(0);
+
+    assert_eq!(format!("{action:?}"), "node 2 -> node 0: Remember { number: 0 }");
     assert!(format!("{after:?}").contains("in flight: node 0 -> node 2: Remembered { number: 0 }"));
 }

@@ -209,7 +209,7 @@ pub struct ExploreArgs {
 }
 
 /// The common options that `explore` accepts. The others would have no effect, because it has no result.
-const EXPLORER_OPTIONS: [&str; 4] = ["threads", "memory_limit", "no_color", "help"];
+const EXPLORER_OPTIONS: [&str; 3] = ["memory_limit", "no_color", "help"];
 
 impl Cli {
     /// Parses the arguments that follow the program's name.

@@ -9,13 +9,7 @@ use super::{
     path,
     view::{self, View},
 };
-use crate::{
-    CliError, actions,
-    cli::{CommonArgs, lookup},
-    counterexample::Action,
-    runner,
-    show::Counterexample,
-};
+use crate::{CliError, actions, cli::lookup, counterexample::Action, runner, show::Counterexample};
 use chinwag_model_catalogue::{
     model_checker::{
         self, Expectation, InternedModel, Options, PropertyInfo, SearchEnd, Target, Trace,
@@ -49,8 +43,8 @@ struct ExploredModel {
 }
 
 /// Answers the requests of the page.
+#[derive(Default)]
 pub struct Explorer {
-    threads: usize,
     /// The cached models, oldest first.
     models: Mutex<VecDeque<Arc<ExploredModel>>>,
     /// The results of earlier searches, oldest first. The key names the model, the bug and the property.
@@ -58,12 +52,6 @@ pub struct Explorer {
 }
 
 impl Explorer {
-    /// Creates an explorer without any visited states.
-    pub fn new(common: &CommonArgs) -> Self {
-        let threads = common.threads;
-        Explorer { threads, models: Mutex::default(), found: Mutex::default() }
-    }
-
     /// Lists the models, seeded bugs and reachability checks that the page links to.
     pub fn catalogue(&self) -> Value {
         links::catalogue()
@@ -120,7 +108,6 @@ impl Explorer {
         let seeded_bug = explored.seeded_bug;
         let tables = runner::tables(model, seeded_bug);
         let options = Options {
-            threads: self.threads,
             liveness: property.expectation == Expectation::Finally,
             time_max: Some(SEARCH_TIME_MAX),
             memory_max: Some(SEARCH_MEMORY_MAX),

@@ -1,7 +1,7 @@
 //! A small HTTP server that answers only this machine. `page.rs` has the content.
 //!
 //! `tiny_http` limits neither the number of connections, nor the size of a request's headers, nor the time to
-//! read them. We accept this because stateright's explorer exposes the same server in this process anyway.
+//! read them. We accept this because only programs on the user's own machine can connect.
 
 use std::{
     io::{self, Read, Write},

@@ -12,7 +12,6 @@ use crate::{
     CliError,
     runner::{self, Panicked},
 };
-use chinwag_model_catalogue::model::Model;
 use chinwag_service::dynamic::view::{CARDS, STYLE};
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::json;
@@ -20,22 +19,13 @@ use std::{io, net::TcpListener};
 
 const BAD_REQUEST: u16 = 400;
 
-/// The settings of the page.
-pub struct PageSettings {
-    /// The port of stateright's explorer.
-    pub stateright_port: u16,
-    /// The URL fragment to open if the user's URL has none.
-    pub start_page: String,
-    /// The model of stateright's explorer.
-    pub model: &'static Model,
+/// Serves on this socket, on threads that end with the process. `start_page` is the URL fragment to open if
+/// the user's URL has none.
+pub fn serve(listener: TcpListener, start_page: String, explorer: Explorer) -> io::Result<()> {
+    http::serve(listener, move |request| reply(request, &start_page, &explorer))
 }
 
-/// Serves on this socket, on threads that end with the process.
-pub fn serve(listener: TcpListener, settings: PageSettings, explorer: Explorer) -> io::Result<()> {
-    http::serve(listener, move |request| reply(request, &settings, &explorer))
-}
-
-fn reply(request: &Request<'_>, settings: &PageSettings, explorer: &Explorer) -> Response {
+fn reply(request: &Request<'_>, start_page: &str, explorer: &Explorer) -> Response {
     match (request.method, request.path) {
         ("GET", "/") => Response::ok("text/html; charset=utf-8", include_str!("assets/page.html")),
         ("GET", "/page.css") => Response::ok("text/css", STYLE),
@@ -43,10 +33,7 @@ fn reply(request: &Request<'_>, settings: &PageSettings, explorer: &Explorer) ->
         ("GET", "/cards.js") => Response::ok("text/javascript", CARDS),
         ("GET", "/api/catalogue") => {
             let mut catalogue = explorer.catalogue();
-            catalogue["stateright"] =
-                json!(format!("http://127.0.0.1:{}/", settings.stateright_port));
-            catalogue["stateright_model"] = json!(settings.model.name);
-            catalogue["opening"] = json!(settings.start_page);
+            catalogue["opening"] = json!(start_page);
             Response::ok(JSON, catalogue.to_string())
         }
         // This prevents cross-site request forgery, because an HTML form cannot send JSON's media type.

@@ -326,8 +326,6 @@ async function begin() {
   $('bug').append(el('option', { value: '' }, 'none'),
     ...catalogue.seeded_bugs.map((m) => el('option', { value: m.name }, m.name)));
   $('keys').append(...KEYS.map(([keys, what]) => el('tr', {}, el('th', {}, el('kbd', {}, keys)), el('td', {}, what))));
-  $('footer').append('See also: ', el('a', { href: catalogue.stateright },
-    `stateright's own explorer`), ` of the model ${catalogue.stateright_model}.`);
   listen();
   if (!location.hash) history.replaceState(null, '', catalogue.opening);
   load();
