@@ -9,10 +9,13 @@
 //! updates. A *tick* is an ordered update with which the leader ends leases, and an *expiry* is a causal
 //! update that removes overdue values.
 
-use crate::store::{self, FIRST_EXPIRY, FIRST_TICK, StoreAction, StoreBug, StoreUpdate};
+use crate::{
+    properties::reason::join,
+    store::{self, FIRST_EXPIRY, FIRST_TICK, StoreAction, StoreBug, StoreUpdate, words},
+};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Timestamp},
-    service::{AppliedUpdate, Encoding, Order, Service, Timeout},
+    service::{AppliedUpdate, Encoding, Order, Request, Service, Timeout},
 };
 use chinwag_service::{
     demos::{
@@ -20,7 +23,7 @@ use chinwag_service::{
         Shown,
     },
     dynamic::ValueDigest,
-    store::{Store, StoreOp, StoreQuery},
+    store::{Store, StoreOp},
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -60,6 +63,16 @@ impl Tags {
         Self(self.0 | other.0)
     }
 
+    /// Returns the tags that `other` lacks.
+    pub fn difference(self, other: Self) -> Self {
+        Self(self.0 & !other.0)
+    }
+
+    /// Returns whether the set has no tag.
+    pub fn is_empty(self) -> bool {
+        self.0 == 0
+    }
+
     /// Returns whether the set contains the tag.
     pub fn contains(self, tag: Tag) -> bool {
         tag == FENCE || self.0 >> tag & 1 == 1
@@ -82,6 +95,13 @@ impl fmt::Debug for Tags {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let names: Vec<_> = (0..TAGS_MAX as Tag).filter(|t| self.contains(*t)).map(name).collect();
         write!(f, "{{{}}}", names.join(","))
+    }
+}
+
+/// Prints the set for a sentence: `a, c`, or `nothing`.
+impl fmt::Display for Tags {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&join((0..TAGS_MAX as Tag).filter(|tag| self.contains(*tag)).map(name)))
     }
 }
 
@@ -511,7 +531,7 @@ impl Value {
             Value::Count(value) => format!("{}", value.answer(&())),
             Value::Set(value) => format!("{:?}", value.answer(&())),
             Value::Registers(value) => {
-                format!("{:?}", value.answer(&StoreQuery::Lookup(REGISTER.into())))
+                format!("{:?}", store::texts(value, REGISTER))
             }
             Value::Board(value) => {
                 let line = |p: Shown| format!("{}{}", ">".repeat(p.depth), p.text);
@@ -542,8 +562,9 @@ impl fmt::Debug for Op {
             Payload::Noop | Payload::Ordered | Payload::Immediate | Payload::Settling => Ok(()),
             Payload::Count(n) => write!(f, "({n:+})"),
             Payload::Set(op) => write!(f, "({op:?})"),
-            Payload::Register(op) => write!(f, "({op:?})"),
-            Payload::Store(update) => write!(f, "({:?})", update.op),
+            Payload::Register(op) | Payload::Store(StoreUpdate { op, .. }) => {
+                write!(f, "({})", words::operation(op))
+            }
             Payload::Post(post) => write!(f, "({:?})", post.text),
             Payload::Bank(op) => write!(f, "({op:?})"),
             Payload::NaiveBank(op) => write!(f, "({op:?})"),
@@ -554,6 +575,16 @@ impl fmt::Debug for Op {
 impl fmt::Debug for Answer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", names(&self.order), self.shown)
+    }
+}
+
+/// Describes a client's request in a few words.
+pub fn describe_request(request: &Request<Application>) -> String {
+    match request {
+        Request::Update(op) => format!("update {op:?}"),
+        Request::Independent(op) => format!("independent update {op:?}"),
+        Request::Query(()) => "query".to_owned(),
+        Request::Tell { to, .. } => format!("message to {to:?}"),
     }
 }
 

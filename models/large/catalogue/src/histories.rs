@@ -5,12 +5,13 @@
 //! trivially.
 
 use crate::{
-    application::Tag,
-    consistency::sessions::{self, History, SessionEvent},
+    application::{Tag, name, names},
+    consistency::sessions::{self, History, SessionEvent, Violation},
     node::ClientEvent,
+    properties::reason::{Verdict, join},
     view::View,
 };
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 /// A message between clients, as sender and receiver. Only the first of several counts.
 pub type ClientMessage = (usize, usize);
@@ -42,10 +43,53 @@ fn events(me: usize, client_events: &[ClientEvent]) -> Vec<SessionEvent<Tag, Cli
     events
 }
 
-/// Returns whether a causal order explains all observations. `sessions::all` names the violated session
-/// guarantee.
+/// Checks that a causal order explains all observations.
 ///
 /// A violated history stays violated, so this is checked only at the end of a run.
-pub fn histories_are_causal(view: &View<'_>) -> bool {
-    sessions::all(&history(view)).is_ok()
+pub fn histories_are_causal(view: &View<'_>) -> Verdict {
+    let history = history(view);
+    if sessions::all(&history).is_ok() {
+        return Ok(());
+    }
+
+    // Check again with letters in place of tags, because the reason names the updates.
+    let lettered = history.iter().map(|events| events.iter().map(with_letters).collect());
+    let lettered: History<Letter, ClientMessage> = lettered.collect();
+    sessions::all(&lettered).map_err(|Violation { guarantee, client, event, reason }| {
+        let events = join(lettered[client].iter().take(event + 1).map(describe));
+        format!("fe{client} {events}. The last of these {reason}, which violates {guarantee}.")
+            .into()
+    })
+}
+
+/// A tag that prints as the name of its update.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Letter(Tag);
+
+impl fmt::Debug for Letter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "update {}", name(self.0))
+    }
+}
+
+fn with_letters(event: &SessionEvent<Tag, ClientMessage>) -> SessionEvent<Letter, ClientMessage> {
+    match event {
+        SessionEvent::Update(tag) => SessionEvent::Update(Letter(*tag)),
+        SessionEvent::Query(order) => {
+            SessionEvent::Query(order.iter().copied().map(Letter).collect())
+        }
+        SessionEvent::Send(message) => SessionEvent::Send(*message),
+        SessionEvent::Receive(message) => SessionEvent::Receive(*message),
+    }
+}
+
+fn describe(event: &SessionEvent<Letter, ClientMessage>) -> String {
+    match event {
+        SessionEvent::Update(update) => format!("sends {update:?}"),
+        SessionEvent::Query(order) => {
+            format!("reads {}", names(&Vec::from_iter(order.iter().map(|update| update.0))))
+        }
+        SessionEvent::Send((_, to)) => format!("tells fe{to}"),
+        SessionEvent::Receive((from, _)) => format!("hears from fe{from}"),
+    }
 }

@@ -21,7 +21,7 @@
 macro_rules! ensure {
     ($condition:expr, $($text:tt)+) => {
         if !$condition {
-            return Err(format!($($text)+));
+            return Err(format!($($text)+).into());
         }
     };
 }

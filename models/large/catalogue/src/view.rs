@@ -2,13 +2,14 @@
 //! checker or from a simulator. This kind of view is unrelated to the views of consensus.
 
 use crate::{
-    application::{Application, Tag, Tags},
+    application::{Application, Op, Tag, Tags},
     node::{ModelClientState, ModelReplicaState, NodeState},
 };
 use chinwag_proto::{
     causal::{LogRecord, ReplicaId, Timestamp},
     membership::Membership,
 };
+use std::{fmt, ptr};
 
 /// The facts about a model that its properties need, and that never change during a run.
 #[derive(Clone, Debug)]
@@ -55,6 +56,25 @@ pub struct View<'a> {
 /// A log record of a model.
 pub type Record = LogRecord<Application>;
 
+/// The name of a node in a diagram, such as `rm0` or `fe1`. After a reconfiguration, it can differ from the
+/// replica's entry in timestamps.
+#[derive(Clone, Copy, Debug)]
+pub enum NodeName {
+    /// The replica with this node number.
+    Replica(u16),
+    /// The client with this number.
+    Client(usize),
+}
+
+impl fmt::Display for NodeName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Replica(number) => write!(f, "rm{number}"),
+            Self::Client(number) => write!(f, "fe{number}"),
+        }
+    }
+}
+
 impl<'a> View<'a> {
     /// Creates the view of these nodes, each with its node number. Replicas have the lowest numbers.
     pub fn new(
@@ -90,6 +110,34 @@ impl<'a> View<'a> {
     /// Returns all replicas, including those that are lost.
     pub fn every_replica(&self) -> impl Iterator<Item = (ReplicaId, &'a ModelReplicaState)> + '_ {
         self.replicas.iter().chain(&self.lost).copied()
+    }
+
+    /// Returns the name of a replica of this view.
+    pub fn name_of(&self, replica: &ModelReplicaState) -> NodeName {
+        if let Some(state) = &replica.changes {
+            return NodeName::Replica(state.node_index);
+        }
+        let found = self.every_replica().find(|(_, other)| ptr::eq(*other, replica));
+        NodeName::Replica(found.expect("the replica belongs to this view").0.0)
+    }
+
+    /// Returns the name of a client of this view. It is right only if the view has all clients.
+    pub fn name_of_client(&self, client: &ModelClientState) -> NodeName {
+        let found = self.clients.iter().position(|other| ptr::eq(*other, client));
+        NodeName::Client(found.expect("the client belongs to this view"))
+    }
+
+    /// Returns the serving replicas with their names.
+    pub fn named_replicas(&self) -> impl Iterator<Item = (NodeName, &'a ModelReplicaState)> + '_ {
+        self.replicas.iter().map(|(_, replica)| (self.name_of(replica), *replica))
+    }
+
+    /// Returns the pairs of [`Self::replica_pairs`], with names in place of entries.
+    pub fn named_pairs(
+        &self,
+    ) -> impl Iterator<Item = ((NodeName, &'a ModelReplicaState), (NodeName, &'a ModelReplicaState))> + '_
+    {
+        self.replica_pairs().map(|((_, a), (_, b))| ((self.name_of(a), a), (self.name_of(b), b)))
     }
 
     /// Returns all ordered pairs of different serving replicas.
@@ -175,7 +223,7 @@ impl<'a> View<'a> {
 /// Returns whether two replicas are different nodes. With reconfiguration, identifiers do not suffice,
 /// because a new member can reuse an entry and read replicas have none.
 fn are_different(a: (ReplicaId, &ModelReplicaState), b: (ReplicaId, &ModelReplicaState)) -> bool {
-    a.0 != b.0 || a.1.changes.is_some() && !std::ptr::eq(a.1, b.1)
+    a.0 != b.0 || a.1.changes.is_some() && !ptr::eq(a.1, b.1)
 }
 
 impl ModelReplicaState {
@@ -189,6 +237,12 @@ impl ModelReplicaState {
     /// Returns the updates that this replica has applied, in order.
     pub fn order(&self) -> &[Tag] {
         &self.state.durable.value().order
+    }
+
+    /// Returns the operations that this replica has applied, in order.
+    pub fn operations(&self) -> impl Iterator<Item = &Op> {
+        let logged = || self.records().map(|record| &record.update.op);
+        self.order().iter().filter_map(move |tag| logged().find(|op| op.tag == *tag))
     }
 
     /// Returns the set of updates that this replica has applied.

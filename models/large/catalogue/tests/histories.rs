@@ -33,7 +33,7 @@ fn count_histories(model: &Model, name: &str) -> (usize, usize) {
         let locals = unreduced.locals(state);
         let view = View::new(&constants, locals.iter().copied().enumerate());
         let history = history(&view);
-        verdicts.entry(history).or_insert_with(|| histories_are_causal(&view));
+        verdicts.entry(history).or_insert_with(|| histories_are_causal(&view).is_ok());
     });
 
     (verdicts.len(), verdicts.values().filter(|is_causal| !**is_causal).count())

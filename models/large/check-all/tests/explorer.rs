@@ -9,7 +9,7 @@ use std::{
 };
 
 /// A running explorer process.
-struct Explorer {
+pub struct Explorer {
     child: Child,
     port: u16,
 }
@@ -21,7 +21,7 @@ impl Drop for Explorer {
     }
 }
 
-fn explorer(args: &[&str]) -> Explorer {
+pub fn explorer(args: &[&str]) -> Explorer {
     let mut command = Command::new(env!("CARGO_BIN_EXE_check-all"));
     command.arg("explore").args(args).args(["--port", "0"]);
     let child = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn();
@@ -63,11 +63,11 @@ impl Explorer {
         format!("127.0.0.1:{}", self.port)
     }
 
-    fn state(&self, location: &Value) -> Value {
+    pub fn state(&self, location: &Value) -> Value {
         self.post("/api/state", location)
     }
 
-    fn post(&self, path: &str, request: &Value) -> Value {
+    pub fn post(&self, path: &str, request: &Value) -> Value {
         let (status, body) =
             self.post_raw(&self.host(), "application/json", path, &request.to_string());
         assert_eq!(status, 200, "{body}");

@@ -2,3 +2,4 @@
 
 mod check_cli;
 mod explorer;
+mod reasons;

@@ -70,6 +70,7 @@ struct Replayer<'t, S: System> {
     state: PackedState,
     global_steps: Vec<GlobalStep>,
     start: Arc<SystemState<S>>,
+    start_verdict: Evaluation,
     current: Arc<SystemState<S>>,
     steps: Vec<PathStep<S>>,
     verdict: Evaluation,
@@ -89,6 +90,7 @@ impl<'t, S: System> Replayer<'t, S> {
             global_steps: Vec::new(),
             current: start.clone(),
             start,
+            start_verdict: Evaluation::NOTHING,
             steps: Vec::new(),
             verdict: Evaluation::NOTHING,
             is_endless: false,
@@ -133,6 +135,10 @@ impl<'t, S: System> Replayer<'t, S> {
     fn check(&mut self) {
         let examined = self.evaluator.evaluate(&self.state, u32::MAX, None);
         self.verdict = self.verdict.and(examined.verdict);
+        match self.steps.last_mut() {
+            Some(step) => step.verdict = self.verdict,
+            None => self.start_verdict = self.verdict,
+        }
     }
 
     /// Appends the fair continuation. If it would miss the target and the network can lose messages, all
@@ -177,11 +183,11 @@ impl<'t, S: System> Replayer<'t, S> {
     fn record_step(&mut self, action: Action<S::Message, S::Event>, stage: Stage) {
         let after = Arc::new(snapshot(self.tables, &self.state));
         let before = std::mem::replace(&mut self.current, after.clone());
-        self.steps.push(PathStep { action, stage, before, after });
+        self.steps.push(PathStep { action, stage, before, after, verdict: self.verdict });
     }
 
     fn finish(self) -> Trace<S> {
-        let Replayer { start, steps, verdict, is_endless, .. } = self;
-        Trace { start, steps, verdict, is_endless }
+        let Replayer { start, start_verdict, steps, verdict, is_endless, .. } = self;
+        Trace { start, start_verdict, steps, verdict, is_endless }
     }
 }

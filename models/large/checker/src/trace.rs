@@ -99,6 +99,8 @@ pub struct PathStep<S: System> {
     pub before: Arc<SystemState<S>>,
     /// The state after.
     pub after: Arc<SystemState<S>>,
+    /// The violations and witnesses found up to that state. A fair continuation adds none before its end.
+    pub verdict: Evaluation,
 }
 
 /// A path from the start to a state, followed by its fair continuation if necessary.
@@ -106,6 +108,8 @@ pub struct PathStep<S: System> {
 pub struct Trace<S: System> {
     /// The initial state.
     pub start: Arc<SystemState<S>>,
+    /// The violations and witnesses of the initial state.
+    pub start_verdict: Evaluation,
     /// The steps, in order.
     pub steps: Vec<PathStep<S>>,
     /// The violations and witnesses found in the states of the trace, and at the end of its fair

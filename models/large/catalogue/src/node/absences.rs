@@ -98,7 +98,7 @@ impl ModelReplica {
         let (mut next, sends) = self.step(local, Input::Trim(everything));
         state_mut(&mut next).has_trimmed = true;
         if self.step_properties && local.disk.discarded().covers(next.disk.discarded()) {
-            next.violations |= violation::SNAPSHOT;
+            next.violate(violation::SNAPSHOT, "trims no record although it may");
         }
         (next, sends)
     }
@@ -159,7 +159,11 @@ impl ModelReplica {
         let source = snapshot.replica.clone();
         let Ok(mut replay) = self.node.install_snapshot(&mut snapshot.replica, own) else {
             if self.step_properties && is_usable && self.is_member(next) {
-                next.violations |= violation::SNAPSHOT;
+                let mistake = format!(
+                    "refuses a snapshot at {:?}, although that has all the records which it has discarded",
+                    source.replica_ts()
+                );
+                next.violate(violation::SNAPSHOT, mistake);
             }
             return;
         };
@@ -223,7 +227,11 @@ impl ModelReplica {
             && new.acceptor().view.epoch() == new.epoch();
 
         if self.step_properties && !is_kept {
-            next.violations |= violation::SNAPSHOT;
+            next.violate(
+                violation::SNAPSHOT,
+                "takes over the name, the request to leave or the epoch of another replica with a \
+                 snapshot",
+            );
         }
     }
 
@@ -246,7 +254,7 @@ impl ModelReplica {
 /// Describes a snapshot message for a counterexample. `body` excludes the prefix.
 pub(super) fn describe(body: &[u8]) -> &'static str {
     match postcard::from_bytes(body) {
-        Ok(SnapshotMessage::Request) => "its request for a snapshot",
-        Ok(SnapshotMessage::Snapshot(_)) | Err(_) => "a snapshot of itself",
+        Ok(SnapshotMessage::Request) => "a request for a snapshot",
+        Ok(SnapshotMessage::Snapshot(_)) | Err(_) => "a snapshot",
     }
 }

@@ -13,7 +13,10 @@ use super::{
 };
 use crate::{
     application::{Application, Op, Payload, TAGS_MAX, Tag, Tags},
-    properties::store::{is_lease, is_tick},
+    properties::{
+        reason::list,
+        store::{is_lease, is_tick},
+    },
     store::{FIRST_EXPIRY, TTL_MS},
     view::Record,
 };
@@ -25,6 +28,7 @@ use chinwag_proto::{
 };
 use std::{
     collections::{BTreeMap, btree_map::Entry},
+    fmt,
     sync::Arc,
 };
 
@@ -42,6 +46,20 @@ pub struct Reading {
     /// Whether an expiry is acceptable: the deadlines have really passed, or the replica has no peer whose
     /// clock could contradict its own.
     permits_expiry: bool,
+}
+
+/// Prints what the clocks show, as a clause about the replica.
+impl fmt::Display for Reading {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "its clock shows {} ms", self.own_ms)?;
+        match (self.peers_ms, self.certain_ms) {
+            ([], None) => write!(f, ", and it reaches no peer"),
+            ([], Some(ms)) => {
+                write!(f, ", no peer has confirmed that, and it is sure only of {ms} ms")
+            }
+            (peers_ms, _) => write!(f, ", and those of its peers show {} ms", list(peers_ms)),
+        }
+    }
 }
 
 /// The readings that a replica can see. After the last fault it sees only the first one, in which its own
@@ -82,8 +100,9 @@ pub struct ClockState {
     pub recent: Tags,
     /// Ghost: the ticks that this replica has made, each with the ages at that moment.
     pub ticks: Vec<(Record, Ages)>,
-    /// Ghost: whether the replica has made an expiry that its clocks did not permit.
-    pub has_expired_early: bool,
+    /// Ghost: the index in [`READINGS`] of the first reading at which the replica has made an expiry that its
+    /// clocks did not permit.
+    pub early_reading: Option<u8>,
 }
 
 impl ModelReplica {
@@ -115,18 +134,21 @@ impl ModelReplica {
         has_timeouts.then_some(MembershipEvent::TimePasses(FAIR_STEP_MS))
     }
 
-    /// Lets the replica remove the values that are overdue according to this reading.
+    /// Lets the replica remove the values that are overdue according to the reading with this index.
     pub(super) fn read_clocks(
         &self,
         local: &ModelReplicaState,
-        reading: &Reading,
+        index: u8,
     ) -> (ModelReplicaState, Vec<Outgoing>) {
+        let reading = &READINGS[usize::from(index)];
         let mut later = local.clone();
         let Some(op) = self.expiry(local, reading) else { return (later, Vec::new()) };
 
         let clock = later.clock.as_mut().expect("only a replica with a clock has this event");
         clock.steps = clock.steps.saturating_sub(1);
-        clock.has_expired_early |= !reading.permits_expiry;
+        if !reading.permits_expiry {
+            clock.early_reading.get_or_insert(index);
+        }
         self.step(&later, Input::Expiry(op))
     }
 

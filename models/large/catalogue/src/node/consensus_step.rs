@@ -11,7 +11,7 @@
 //! leaders propose the same update for it. They fail many steps before two logs differ. They do not use the
 //! protocol's `Rules`, so a bug that is seeded there cannot hide itself.
 
-use super::{replica_step::ReplicaStep, violation};
+use super::{Rule, replica_step::ReplicaStep, violation};
 use crate::{application::Application, properties::store::is_tick};
 use chinwag_proto::{
     Destination, Message, Refusal, Sender, Timer,
@@ -44,39 +44,127 @@ pub(super) struct ConsensusStep<'a> {
 }
 
 impl<'a> ConsensusStep<'a> {
-    /// Returns the properties that the step violates, as bits of [`violation`].
-    pub fn check(step: &'a ReplicaStep<'a>) -> u64 {
+    /// Checks the step against each rule of consensus.
+    pub fn check(step: &'a ReplicaStep<'a>) -> impl Iterator<Item = Rule> + use<> {
         let ReplicaStep { node, before, after, .. } = *step;
         let peers = node.membership.members().filter(|peer| *peer != node.id).collect();
         let prior = before.durable.acceptor();
         let now = after.durable.acceptor();
         let this = Self { step, me: node.id, before, after, prior, now, peers };
 
-        let progress = this.answers_messages()
-            && this.announces_changes()
-            && this.handles_timeout()
-            && this.disturbs_no_leader()
-            && this.takes_turns()
-            && this.is_not_stuck()
-            && this.pulls_dependencies();
-        let properties = [
-            (this.keeps_promises() && this.reports_promises(), violation::PROMISE),
-            (this.counts_votes() && this.records_chosen_updates(), violation::QUORUM),
+        [
             (
-                this.counts_answers() && this.proposes_correctly() && this.respects_byte_limit(),
+                this.keeps_promises(),
+                violation::PROMISE,
+                "breaks its promise never to go back to an earlier view, proposal or barrier",
+            ),
+            (
+                this.reports_promises(),
+                violation::PROMISE,
+                "sends a consensus message that does not match its promises",
+            ),
+            (
+                this.counts_votes(),
+                violation::QUORUM,
+                "miscounts the votes, of which a proposal needs those of more than half of the \
+                 members",
+            ),
+            (
+                this.records_chosen_updates(),
+                violation::QUORUM,
+                "records an ordered update that no quorum has chosen, or omits one that is chosen",
+            ),
+            (
+                this.counts_answers(),
                 violation::PROPOSAL,
+                "does not begin to lead as it must: once a quorum has joined its view, and by \
+                 proposing again the newest proposal that they had accepted",
             ),
-            (this.counts_barriers() && this.waits_for_barriers(), violation::BARRIER),
-            (this.replies_when_everywhere(), violation::EVERYWHERE),
             (
-                this.accepts_request() && this.keeps_requests() && this.names_stalled_requests(),
-                violation::REPLIED,
+                this.proposes_correctly(),
+                violation::PROPOSAL,
+                "makes a proposal with the wrong number, positions or dependencies",
             ),
-            (this.monitors_leader(), violation::CONSENSUS_TIMER),
-            (progress, violation::PROGRESS),
-        ];
-
-        properties.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, bit)| found | bit)
+            (
+                this.respects_byte_limit(),
+                violation::PROPOSAL,
+                "would not keep the limit on the bytes of a proposal",
+            ),
+            (
+                this.counts_barriers(),
+                violation::BARRIER,
+                "miscounts the members that have raised their barriers",
+            ),
+            (
+                this.waits_for_barriers(),
+                violation::BARRIER,
+                "proposes or declines an immediate update without waiting for the barriers of all \
+                 members",
+            ),
+            (
+                this.replies_when_everywhere(),
+                violation::EVERYWHERE,
+                "replies to an immediate update before it knows that every member has it",
+            ),
+            (
+                this.accepts_request(),
+                violation::REPLIED,
+                "does not keep, answer or refuse an ordered update as it should",
+            ),
+            (
+                this.keeps_requests(),
+                violation::REPLIED,
+                "drops an ordered update before its reply, or keeps it afterwards",
+            ),
+            (
+                this.names_stalled_requests(),
+                violation::REPLIED,
+                "misjudges which ordered updates it cannot propose",
+            ),
+            (
+                this.monitors_leader(),
+                violation::CONSENSUS_TIMER,
+                "does not start its consensus timer exactly when it begins to wait or hears from \
+                 the leader",
+            ),
+            (
+                this.answers_messages(),
+                violation::PROGRESS,
+                "does not give a consensus message the answer that is due",
+            ),
+            (
+                this.announces_changes(),
+                violation::PROGRESS,
+                "does not tell the others of a new view, barrier, proposal, choice or request",
+            ),
+            (
+                this.handles_timeout(),
+                violation::PROGRESS,
+                "does not retransmit, or try to lead, as it should after a timeout",
+            ),
+            (
+                this.disturbs_no_leader(),
+                violation::PROGRESS,
+                "disturbs the leader without a reason",
+            ),
+            (
+                this.takes_turns(),
+                violation::PROGRESS,
+                "does not propose the requests whose turn it is",
+            ),
+            (
+                this.is_not_stuck(),
+                violation::PROGRESS,
+                "keeps waiting for a proposal, barrier or request although that wait is over or \
+                 useless",
+            ),
+            (
+                this.pulls_dependencies(),
+                violation::PROGRESS,
+                "does not pull a record on which a request depends",
+            ),
+        ]
+        .into_iter()
     }
 
     // ---- acceptors ----

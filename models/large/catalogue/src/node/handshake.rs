@@ -14,7 +14,7 @@ use super::{
     LifeStage, MembershipEvent, ModelReplica, ModelReplicaState, Outgoing, PermanentFault,
     violation,
 };
-use crate::{application::Application, view::Record};
+use crate::{application::Application, properties::reason::update, view::Record};
 use chinwag_proto::{
     Destination, Message, Sender,
     causal::{RecordKey, ReplicaId, Timestamp},
@@ -26,6 +26,7 @@ use serde::{Deserialize, Serialize};
 use std::{
     borrow::Cow,
     collections::{BTreeMap, BTreeSet},
+    fmt,
 };
 
 /// The prefix of each handshake message.
@@ -69,6 +70,28 @@ struct Answer {
     confirmed: Timestamp,
     /// Ghost: the records of the asking replica that the peer has ever received.
     records: Vec<Record>,
+}
+
+/// Prints what the peer knows about the restarted replica, to continue a sentence that begins with the peer.
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "knows that it had {:?}", self.confirmed)?;
+        for record in &self.records {
+            write!(f, ", had recorded {}", update(record))?;
+        }
+
+        let Promises { view, ballot, barrier } = self.promises;
+        if let Some(view) = view {
+            write!(f, ", had joined {view:?}")?;
+        }
+        if let Some(ballot) = ballot {
+            write!(f, ", had accepted {ballot:?}")?;
+        }
+        if barrier > 0 {
+            write!(f, ", had raised its barrier to {barrier}")?;
+        }
+        Ok(())
+    }
 }
 
 impl ModelReplica {
@@ -156,7 +179,12 @@ impl ModelReplica {
         let accepts_updates = self.accepts_updates(next);
         let is_admitted = self.handshake(next).may_handle(accepts_updates, sender, message);
         if self.step_properties && is_admitted != must_admit(next, sender, message) {
-            next.violations |= violation::STARTING;
+            let mistake = if is_admitted {
+                "handles a message although it still waits for the answers of its peers"
+            } else {
+                "holds back a message that need not wait for the answers of its peers"
+            };
+            next.violate(violation::STARTING, mistake);
         }
 
         is_admitted && (matches!(message, Message::Update(_)) || !self.serves_old_copy(next))
@@ -173,7 +201,12 @@ impl ModelReplica {
             let is_silent = silent.any(|peer| *to == Destination::Replica(*peer));
             let must_stay = (is_waiting || is_silent) && matches!(message, Message::Gossip(_));
             if self.step_properties && is_sent == must_stay {
-                next.violations |= violation::STARTING;
+                let mistake = if is_sent {
+                    "gossips although it still waits for the answers of its peers"
+                } else {
+                    "does not send a message that need not wait for the answers of its peers"
+                };
+                next.violate(violation::STARTING, mistake);
             }
             is_sent
         });
@@ -198,12 +231,15 @@ impl ModelReplica {
         let old = state.promises.get(&from).copied().unwrap_or_default();
         let mut updated = old;
         updated.add(message);
-
-        if self.step_properties && updated != promises_after(old, message) {
-            next.violations |= violation::STATE_LOST;
-        }
         if updated != old {
             state.promises.insert(from, updated);
+        }
+
+        if self.step_properties && updated != promises_after(old, message) {
+            next.violate(
+                violation::STATE_LOST,
+                "notes the wrong promises from the consensus message of a peer",
+            );
         }
     }
 
@@ -223,7 +259,10 @@ impl ModelReplica {
             local.state.expected_at(peer) == expected
         };
         if self.step_properties && local.is_active() && !self.peers().all(is_right) {
-            local.violations |= violation::STATE_LOST;
+            local.violate(
+                violation::STATE_LOST,
+                "would report the wrong records to a peer that asks what it must have",
+            );
         }
 
         let promises = local.handshake.as_ref().and_then(|state| state.promises.get(&to));
@@ -261,7 +300,10 @@ impl ModelReplica {
             && blames(me, LossFinding::PeerReusedNumber)
             && blames(from, LossFinding::OtherReusedNumber);
         if self.step_properties && !is_right {
-            next.violations |= violation::STATE_LOST;
+            let conclusion = if stops { "stops" } else { "does not stop" };
+            let mistake =
+                format!("misjudges whether it has lost state, and {conclusion}. {from:?} {answer}");
+            next.violate(violation::STATE_LOST, mistake);
         }
 
         if stops {
@@ -283,7 +325,10 @@ impl ModelReplica {
                 handshake.unanswered().iter().eq(silent)
             });
         if self.step_properties && !is_right {
-            next.violations |= violation::STARTING;
+            next.violate(
+                violation::STARTING,
+                "does not wait exactly while the answers of peers are missing after its start",
+            );
         }
     }
 
@@ -315,8 +360,10 @@ pub(super) fn add_digests(next: &mut ModelReplicaState, journal: &[Change<Applic
 /// Describes a handshake message for a counterexample. `body` excludes the prefix.
 pub(super) fn describe(body: &[u8]) -> &'static str {
     match postcard::from_bytes(body) {
-        Ok(HandshakeMessage::Question { .. }) => "its question whether it has lost state",
-        Ok(HandshakeMessage::Answer(_)) | Err(_) => "the state that it expects there",
+        Ok(HandshakeMessage::Question { .. }) => "the question whether the sender has lost state",
+        Ok(HandshakeMessage::Answer(_)) | Err(_) => {
+            "a report of the state that the receiver must have"
+        }
     }
 }
 

@@ -189,7 +189,7 @@ impl ModelReplica {
             MembershipEvent::Renew => return self.renew(local),
             MembershipEvent::TimePasses(ms) => return self.pass_time(local, ms),
             MembershipEvent::ReadsClocks(index) => {
-                return self.read_clocks(local, &super::READINGS[usize::from(index)]);
+                return self.read_clocks(local, index);
             }
             MembershipEvent::Trim => return self.trim(local),
             MembershipEvent::Repair(source) => {

@@ -106,6 +106,10 @@ impl Node {
 /// A message that a node sends, with its destination.
 pub type Outgoing = (Destination, Message<Application>);
 
+/// The result of one rule for a step: whether it holds, its bit of [`violation`], and the mistake of a
+/// replica that breaks it. The mistake continues a sentence that begins with the replica's name.
+type Rule = (bool, u64, &'static str);
+
 /// The violations that are visible only in the step that causes them, as bits of a node's `violations`. The
 /// files that set a bit define its terms, and `properties/` turns it into a named property.
 pub mod violation {

@@ -11,7 +11,7 @@ use super::{
     Goal, LifeStage, MembershipEvent, ModelReplica, ModelReplicaState, Outgoing,
     life_cycle::StateTransfer, violation,
 };
-use crate::application::Application;
+use crate::{application::Application, properties::reason::list};
 use chinwag_models::seeded_bugs::{DriverBug, SnapshotBug};
 use chinwag_proto::{
     Destination, Message, Sender,
@@ -152,7 +152,11 @@ impl ModelReplica {
 
                 // If the read replica inherited an accepted proposal, it would try to become leader forever.
                 if self.step_properties && next.disk.acceptor().accepted.is_some() {
-                    next.violations |= violation::SNAPSHOT;
+                    let mistake = format!(
+                        "is a read replica, but takes over the vote for {} with a snapshot",
+                        list(&next.disk.acceptor().accepted)
+                    );
+                    next.violate(violation::SNAPSHOT, mistake);
                 }
                 self.check_identity(&before, next);
 
@@ -187,6 +191,7 @@ impl ModelReplica {
             serves && (self.node.has_news_for(&next.state, poll) || has_joined(poller))
         };
 
+        let mut needless = None;
         for (poller, mut poll) in held.extract_if(.., is_due) {
             if self.driver == DriverBug::Snapshot(SnapshotBug::ReadReplicaKeepsLost) {
                 for gap in replica.gaps() {
@@ -203,11 +208,19 @@ impl ModelReplica {
                 ReadReplicaReply::TooOld => {
                     let received = next.received.keys().copied();
                     if self.step_properties && can_send_records(replica, recent, received, &poll) {
-                        next.violations |= violation::READ_REPLICA;
+                        needless = Some((poller, poll.replica_ts.clone()));
                     }
                     self.poll_message(poller, &PollMessage::TooOld)
                 }
             });
+        }
+
+        if let Some((poller, ts)) = needless {
+            let mistake = format!(
+                "tells {poller:?}, which has {ts:?}, to fetch a snapshot, although it still has all the \
+                 records that {poller:?} lacks"
+            );
+            next.violate(violation::READ_REPLICA, mistake);
         }
     }
 
@@ -229,7 +242,10 @@ impl ModelReplica {
 
         recent.append(journal, RECORD_BYTES);
         if self.step_properties && !recent.keys().eq(latest) {
-            next.violations |= violation::READ_REPLICA;
+            next.violate(
+                violation::READ_REPLICA,
+                "does not keep its latest record for read replicas",
+            );
         }
     }
 
@@ -268,9 +284,9 @@ pub(super) fn can_send_records(
 /// Describes one of this module's messages for a counterexample. `body` excludes the prefix.
 pub(super) fn describe(body: &[u8]) -> &'static str {
     match postcard::from_bytes(body) {
-        Ok(PollMessage::Poll(_)) => "its poll",
+        Ok(PollMessage::Poll(_)) => "a poll",
         Ok(PollMessage::TooOld) => "the reply that the next records are discarded",
-        Ok(PollMessage::SnapshotRequest) => "its request for a snapshot",
-        Ok(PollMessage::Snapshot(_)) | Err(_) => "a snapshot of itself",
+        Ok(PollMessage::SnapshotRequest) => "a request for a snapshot",
+        Ok(PollMessage::Snapshot(_)) | Err(_) => "a snapshot",
     }
 }

@@ -63,6 +63,8 @@ pub enum Goal {
 /// The additional state of a replica in a model with reconfigurations.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ChangeState {
+    /// Ghost: the replica's number among the nodes, by which the reason for a violation names it.
+    pub node_index: u16,
     /// The replica's entry in timestamps, or [`ReplicaId::READ_REPLICA`] if it has none.
     pub id: ReplicaId,
     /// Bit `i` is set once this replica has submitted the model's request with index `i`.
@@ -111,6 +113,7 @@ impl ChangeRole {
         };
 
         ChangeState {
+            node_index: self.node_index,
             id,
             submitted: 0,
             has_sent_heartbeats: false,
@@ -279,8 +282,7 @@ impl ModelReplica {
         if self.trials
             && let Err((bit, failure)) = Trial::check_restore(self, &local.state, &next)
         {
-            next.violations |= bit;
-            next.failure = Some(failure.into());
+            next.violate(bit, failure);
         }
         next
     }
@@ -450,13 +452,19 @@ impl ModelReplica {
             _ => false,
         });
         if self.step_properties && orders_expired {
-            next.violations |= violation::PROPOSAL;
+            next.violate(
+                violation::PROPOSAL,
+                "accepts a proposal with an update whose period has expired",
+            );
         }
 
         let is_gossip = matches!(input, Input::Message(_, Message::Gossip(_)));
         let reports_loss = fx.events.iter().any(|event| matches!(event, Event::StateLost { .. }));
         if self.step_properties && is_gossip && reports_loss {
-            next.violations |= violation::LOSS;
+            next.violate(
+                violation::LOSS,
+                "concludes from gossip that it has lost state, although it has lost none",
+            );
         }
 
         self.check_promises(before, next);
@@ -476,11 +484,18 @@ impl ModelReplica {
         let expected = Some((before.state.durable.replica_ts(), promised));
         let evidence = PeerEvidence { peer: self.node.id, expected, differences: &[] };
         if evidence.detect_loss(self.node.rules(), self.node.id, &next.state.durable).is_some() {
-            next.violations |= violation::STATE_LOST;
+            next.violate(
+                violation::STATE_LOST,
+                "would now conclude that it has lost state, if a peer reminded it of what it had \
+                 before this step",
+            );
         }
 
         if !next.state.durable.is_sound() {
-            next.violations |= violation::MALFORMED;
+            next.violate(
+                violation::MALFORMED,
+                "has a log, tables and timestamps that contradict each other",
+            );
         }
     }
 
@@ -539,8 +554,8 @@ impl ModelReplicaState {
 /// Describes a removal message for a counterexample. `body` excludes the prefix.
 pub(super) fn describe(body: &[u8]) -> &'static str {
     match postcard::from_bytes(body) {
-        Ok(RemovalMessage::Heartbeat(..)) => "its heartbeat",
-        Ok(RemovalMessage::Notice { .. }) | Err(_) => "the removal of the receiver",
+        Ok(RemovalMessage::Heartbeat(..)) => "a heartbeat",
+        Ok(RemovalMessage::Notice { .. }) | Err(_) => "the notice that the receiver is removed",
     }
 }
 

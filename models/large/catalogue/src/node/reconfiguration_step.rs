@@ -9,7 +9,7 @@
 //! A model submits only a few commands, and never limits how many records one step may trim from the log. The
 //! checks therefore try further inputs on a clone of the state, which adds no states to the search.
 
-use super::{ModelReplicaState, trials::UNKNOWN_REPLICA, violation};
+use super::{ModelReplicaState, Rule, trials::UNKNOWN_REPLICA, violation};
 use crate::application::Application;
 use chinwag_proto::{
     Effects, Message, Sender,
@@ -30,25 +30,66 @@ pub(super) struct ReconfigurationStep<'a> {
 }
 
 impl ReconfigurationStep<'_> {
-    /// Returns the properties that the step breaks, as bits of [`violation`].
-    pub fn check(&self) -> u64 {
+    /// Checks the step against each rule.
+    pub fn check(&self) -> impl Iterator<Item = Rule> + use<> {
         let [before, after] = [&self.before.state, &self.after.state];
         let has_entered = after.durable.epoch() > before.durable.epoch();
         let has_new_command = after.consensus.command != before.consensus.command;
 
-        let properties = [
-            (self.accepts_only_successors(), violation::CONFIGURATION),
-            (!has_entered || self.ignores_invalid_commands(), violation::COMMAND),
-            (!has_new_command || self.keeps_its_command(), violation::COMMAND),
-            (!has_entered || self.trims_in_steps(), violation::SNAPSHOT),
-            (!has_entered || self.continues_to_lead(), violation::PROGRESS),
-            (!has_entered || self.follows_its_configuration(), violation::MALFORMED),
-        ];
-        properties.iter().filter(|(holds, _)| !holds).fold(0, |found, (_, bit)| found | bit)
+        [
+            (
+                self.accepts_only(makes_one_change),
+                violation::CONFIGURATION,
+                "accepts a configuration that does not follow from its own by one change",
+            ),
+            (
+                self.accepts_only(places_new_member),
+                violation::CONFIGURATION,
+                "accepts a configuration that gives a new member the wrong name, entry or period",
+            ),
+            (
+                self.accepts_only(skips_lost),
+                violation::CONFIGURATION,
+                "accepts a configuration that skips too few of the record numbers which a lost \
+                 member may have used",
+            ),
+            (
+                self.accepts_only(|old, new| self.advances_periods_safely(old, new)),
+                violation::CONFIGURATION,
+                "accepts a configuration that advances the period of a member too early",
+            ),
+            (
+                !has_entered || self.ignores_invalid_commands(),
+                violation::COMMAND,
+                "would now act on a command that is impossible, or that was made for another \
+                 configuration",
+            ),
+            (
+                !has_new_command || self.keeps_its_command(),
+                violation::COMMAND,
+                "would let a renewal displace the command of an operator",
+            ),
+            (
+                !has_entered || self.trims_in_steps(),
+                violation::SNAPSHOT,
+                "would now trim another number of records than its limit allows",
+            ),
+            (
+                !has_entered || self.continues_to_lead(),
+                violation::PROGRESS,
+                "has led the old epoch, but does not try to lead the new one",
+            ),
+            (
+                !has_entered || self.follows_its_configuration(),
+                violation::MALFORMED,
+                "disagrees with its new configuration about the period or about lost updates",
+            ),
+        ]
+        .into_iter()
     }
 
-    /// Each configuration that the replica accepts is a valid successor of its current one.
-    fn accepts_only_successors(&self) -> bool {
+    /// Each configuration that the replica accepts `is_successor` of its current one.
+    fn accepts_only(&self, is_successor: impl Fn(&Configuration, &Configuration) -> bool) -> bool {
         let mut entered: Option<&Configuration> = None;
         self.journal.iter().all(|change| match change {
             Change::EnterEpoch { configuration, .. } => {
@@ -57,11 +98,7 @@ impl ReconfigurationStep<'_> {
             }
             Change::Accept { proposal } => proposal.configuration.as_ref().is_none_or(|new| {
                 let first = self.node.configuration(&self.before.state.durable);
-                let old = entered.unwrap_or(&first);
-                makes_one_change(old, new)
-                    && places_new_member(old, new)
-                    && skips_lost(old, new)
-                    && self.advances_periods_safely(old, new)
+                is_successor(entered.unwrap_or(&first), new)
             }),
             _ => true,
         })

@@ -9,7 +9,7 @@
 
 use super::{
     ChangeRole, ChangeState, Clock, ClockState, FeedState, HandshakeState, LifeStage, Outgoing,
-    PermanentFault, ReadReplicaState,
+    PermanentFault, ReadReplicaState, Rule,
     clock::observe_time,
     handshake::add_digests,
     panics,
@@ -116,11 +116,28 @@ pub struct ModelReplicaState {
     pub saw_late_duplicate: bool,
     /// Ghost: the step properties that this replica has violated, as bits of [`violation`].
     pub violations: u64,
-    /// Ghost: the message of a handler that has panicked, or of the first trial that has failed.
-    pub failure: Option<Box<str>>,
+    /// Ghost: for a bit in `violations`, what the replica did wrong when it first set that bit. The text
+    /// continues a sentence that begins with the replica's name. A bit has none if it has only one cause,
+    /// which the step itself shows.
+    pub mistakes: BTreeMap<u64, Box<str>>,
 }
 
 impl ModelReplicaState {
+    /// Remembers that the replica has violated the step property with this bit, and how.
+    pub(super) fn violate(&mut self, bit: u64, mistake: impl Into<Box<str>>) {
+        if self.violations & bit == 0 {
+            self.violations |= bit;
+            self.mistakes.insert(bit, mistake.into());
+        }
+    }
+
+    /// Remembers the rules that do not hold.
+    fn judge(&mut self, rules: impl IntoIterator<Item = Rule>) {
+        for (_, bit, mistake) in rules.into_iter().filter(|(holds, ..)| !holds) {
+            self.violate(bit, mistake);
+        }
+    }
+
     /// Compares a reply to an ordered update with the log. Returns the bits of the violated step properties.
     pub fn check_outcome(&self, sent: &Message<Application>) -> u64 {
         let Message::UpdateReply { id, ts, decided } = sent else { return 0 };
@@ -199,7 +216,7 @@ impl ModelReplica {
             forgotten: BTreeSet::new(),
             saw_late_duplicate: false,
             violations: 0,
-            failure: None,
+            mistakes: BTreeMap::new(),
         };
 
         self.restart_from_disk(&mut local);
@@ -226,8 +243,9 @@ impl ModelReplica {
         step: impl FnOnce() -> (ModelReplicaState, Vec<Outgoing>),
     ) -> (ModelReplicaState, Vec<Outgoing>) {
         panics::catch(self.step_properties, step).unwrap_or_else(|message| {
-            let violations = local.violations | violation::PANIC;
-            (ModelReplicaState { violations, failure: Some(message), ..local.clone() }, Vec::new())
+            let mut next = local.clone();
+            next.violate(violation::PANIC, format!("panics: {message}"));
+            (next, Vec::new())
         })
     }
 
@@ -287,7 +305,8 @@ impl ModelReplica {
         let after = &next.state;
         // The checks in `replica_step.rs` assume that the members never change.
         if self.step_properties && self.changes.is_none() {
-            next.violations |= ReplicaStep { node, before, input: &input, after, fx: &fx }.check();
+            let rules = ReplicaStep { node, before, input: &input, after, fx: &fx }.check();
+            next.judge(rules);
         }
 
         next.stopped_timers = stopped_timers(node, &next.state, &fx, |timer| {
@@ -321,16 +340,16 @@ impl ModelReplica {
         // Update the ghost state, and run the checks that depend on it.
         next.observe(local, &fx.journal);
         if self.step_properties && self.changes.is_some() {
-            next.violations |=
-                ReconfigurationStep { node, before: local, after: &next, journal: &fx.journal }
-                    .check();
+            let step =
+                ReconfigurationStep { node, before: local, after: &next, journal: &fx.journal };
+            let rules = step.check();
+            next.judge(rules);
         }
         if self.trials
             && next.violations == 0
             && let Err((bit, failure)) = Trial::new(self, &local.state, &input, &next).check()
         {
-            next.violations |= bit;
-            next.failure = Some(failure.into());
+            next.violate(bit, failure);
         }
         observe_time(local, &mut next, &input);
         next.violations |= self.check_sends(local, &next, &input, &sends);
@@ -413,12 +432,17 @@ impl ModelReplica {
             let Message::UpdateReply { ts, .. } = message else { continue };
             let has_update = |id: &ReplicaId| {
                 let is_me = *id == self.node.id;
-                let known = &state.causal.timestamp_table[id.index()];
-                if is_me { state.durable.replica_ts() } else { known }.covers(ts)
+                let known = &next.state.causal.timestamp_table[id.index()];
+                if is_me { next.state.durable.replica_ts() } else { known }.covers(ts)
             };
-            let holders = self.node.members(&state.durable).entries().filter(has_update).count();
+            let holders =
+                self.node.members(&next.state.durable).entries().filter(has_update).count();
             if holders < self.ack_replicas.into() {
-                next.violations |= violation::REPLICATED;
+                let needed = self.ack_replicas;
+                let mistake = format!(
+                    "replies when {holders} of the required {needed} replicas are known to have the update"
+                );
+                next.violate(violation::REPLICATED, mistake);
             }
         }
     }

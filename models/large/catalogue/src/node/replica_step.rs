@@ -8,6 +8,7 @@
 //! message or the last fragment of one.
 
 use super::{
+    Rule,
     consensus_step::{ConsensusStep, barrier, is_known},
     violation,
 };
@@ -38,28 +39,105 @@ pub struct ReplicaStep<'a> {
 }
 
 impl ReplicaStep<'_> {
-    /// Returns the properties that the step violates, as bits of [`violation`].
-    pub fn check(&self) -> u64 {
-        let invariants = [
-            (self.replies_correctly() && self.keeps_queries(), violation::REPLIED),
-            (self.is_well_formed() && self.computes_its_value(), violation::MALFORMED),
-            (self.journals_only_changes(), violation::JOURNALLED_TWICE),
-            (self.gives_up_requests(), violation::REPLIED),
-            (self.gossips_for_a_reason() && self.remembers_claims(), violation::GOSSIP),
-            (self.keeps_limits(), violation::LIMIT),
-            (self.gossip_is_exact(), violation::GOSSIP),
-            (self.accepts_gossip(), violation::GOSSIP_ACCEPTED),
-            (self.reports_loss(), violation::LOSS),
-            (self.expects_known_records(), violation::STATE_LOST),
-            (self.pulls_missing_updates(), violation::PULL),
-            (self.sends_full_batches(), violation::BATCH),
-            (self.discards_all_it_can(), violation::COLLECTED),
-            (self.timers_run(), violation::TIMERS),
-            (self.consensus_timer_runs(), violation::CONSENSUS_TIMER),
+    /// Checks the step against each rule.
+    pub(super) fn check(&self) -> impl Iterator<Item = Rule> + use<> {
+        let rules = [
+            (
+                self.replies_correctly(),
+                violation::REPLIED,
+                "does not give a request the reply or refusal that is due, or gives one that is \
+                 not",
+            ),
+            (
+                self.keeps_queries(),
+                violation::REPLIED,
+                "drops a blocked query without answering it",
+            ),
+            (
+                self.gives_up_requests(),
+                violation::REPLIED,
+                "could not drop a waiting request without affecting something else",
+            ),
+            (
+                self.is_well_formed(),
+                violation::MALFORMED,
+                "has a log, tables and timestamps that contradict each other",
+            ),
+            (
+                self.computes_its_value(),
+                violation::MALFORMED,
+                "has a value that does not result from the updates that it has applied",
+            ),
+            (
+                self.journals_only_changes(),
+                violation::JOURNALLED_TWICE,
+                "writes to its journal although nothing has changed",
+            ),
+            (
+                self.gossips_for_a_reason(),
+                violation::GOSSIP,
+                "misjudges whether it owes a peer gossip",
+            ),
+            (
+                self.remembers_claims(),
+                violation::GOSSIP,
+                "remembers the wrong timestamp from the gossip of a peer",
+            ),
+            (
+                self.gossip_is_exact(),
+                violation::GOSSIP,
+                "sends gossip that does not match what it has and what the receiver may lack",
+            ),
+            (
+                self.keeps_limits(),
+                violation::LIMIT,
+                "lets more requests wait than its limits allow",
+            ),
+            (
+                self.accepts_gossip(),
+                violation::GOSSIP_ACCEPTED,
+                "does not update its log, its timestamp table or its acknowledgements as gossip \
+                 demands",
+            ),
+            (
+                self.reports_loss(),
+                violation::LOSS,
+                "misjudges whether a message counts more of its own updates than it has, which \
+                 means lost state",
+            ),
+            (
+                self.expects_known_records(),
+                violation::STATE_LOST,
+                "would not notice that a peer has lost records which it has confirmed",
+            ),
+            (
+                self.pulls_missing_updates(),
+                violation::PULL,
+                "does not pull exactly the dependency that it lacks, or does not answer a pull",
+            ),
+            (
+                self.sends_full_batches(),
+                violation::BATCH,
+                "does not gossip to its partners exactly when an update fills a batch",
+            ),
+            (
+                self.discards_all_it_can(),
+                violation::COLLECTED,
+                "does not discard the applied records that every replica is known to have as it \
+                 should",
+            ),
+            (
+                self.timers_run(),
+                violation::TIMERS,
+                "stops a timer, or does not start its gossip timer again",
+            ),
+            (
+                self.consensus_timer_runs(),
+                violation::CONSENSUS_TIMER,
+                "waits for consensus without starting the timer that would end this wait",
+            ),
         ];
-
-        let violated = invariants.iter().filter(|(holds, _)| !holds);
-        violated.fold(ConsensusStep::check(self), |found, (_, bit)| found | bit)
+        rules.into_iter().chain(ConsensusStep::check(self))
     }
 
     fn peers(&self) -> impl Iterator<Item = ReplicaId> + use<> {

@@ -8,6 +8,10 @@
 //! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties. A
 //! *witness* is a situation that a model must reach.
 
+use super::{
+    reason::{Verdict, list},
+    step_properties::holds_in_steps,
+};
 use crate::{
     node::{ModelReplicaState, violation},
     view::View,
@@ -18,9 +22,20 @@ use std::collections::BTreeSet;
 /// Of any two members, at least one has all records that the other has discarded, so the other can use its
 /// snapshot. A member also trims when it may, accepts such a snapshot, and keeps its identity.
 /// See `docs/reference/properties.md#one-of-two-members-can-give-the-other-a-snapshot`.
-pub fn snapshots_are_usable(view: &View<'_>) -> bool {
-    view.replica_pairs().all(|((_, a), (_, b))| !lack_each_others_records(a, b))
-        && view.replicas.iter().all(|(_, node)| node.violations & violation::SNAPSHOT == 0)
+pub fn snapshots_are_usable(view: &View<'_>) -> Verdict {
+    for ((i, a), (j, b)) in view.named_pairs() {
+        let [x, y] = [&a.state.durable, &b.state.durable];
+        ensure!(
+            !lack_each_others_records(a, b),
+            "{i} has only {:?}, but {j} has discarded the records up to {:?}. And {j} has only {:?}, but \
+             {i} has discarded those up to {:?}. So a snapshot of either would lose updates of the other.",
+            x.replica_ts(),
+            y.discarded(),
+            y.replica_ts(),
+            x.discarded()
+        );
+    }
+    holds_in_steps(view, violation::SNAPSHOT)
 }
 
 /// Returns whether each of two members lacks a record that the other one has discarded.
@@ -35,8 +50,19 @@ fn lack_each_others_records(a: &ModelReplicaState, b: &ModelReplicaState) -> boo
 
 /// When all members have returned, each replica keeps only the identifiers of the newest window.
 /// See `docs/reference/properties.md#old-identifiers-eventually-expire`.
-pub fn old_identifiers_expire(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, node)| old_periods(node).next().is_none())
+pub fn old_identifiers_expire(view: &View<'_>) -> Verdict {
+    for (rm, node) in view.named_replicas() {
+        let Some(old) = old_periods(node).next() else { continue };
+        let ids = node.records().filter(|r| r.update.period == old).map(|r| r.update.id);
+        let text = format!(
+            "{rm} has reached period {}, but never drops its table of identifiers for period {old}, in \
+             which it has recorded {}.",
+            node.state.durable.period(),
+            list(ids)
+        );
+        return Err(text.into());
+    }
+    Ok(())
 }
 
 /// Returns the periods before the newest window whose identifiers the replica keeps without need.

@@ -7,7 +7,10 @@
 //! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties. A
 //! *witness* is a situation that a model must reach.
 
-use super::store::{applied, operation, texts_at};
+use super::{
+    reason::{Verdict, join, update},
+    store::{applied, operation, texts_at},
+};
 use crate::{
     application::{Op, Tag, Tags, name},
     node::{CheckedCall, ModelReplicaState},
@@ -42,43 +45,84 @@ impl EarlierPuts {
 
 /// Unless a checked update times out, it replaces all values that its key had at the replica that checked it.
 /// See `docs/reference/properties.md#a-checked-update-replaces-the-values-of-its-replica`.
-pub fn replaces_values(view: &View<'_>) -> bool {
-    calls(view).all(|(tag, call)| call.has_timed_out || !leaves_a_value(view, tag, call))
+pub fn replaces_values(view: &View<'_>) -> Verdict {
+    for (tag, call) in calls(view).filter(|(_, call)| !call.has_timed_out) {
+        let Some((node, put)) = value_left(view, tag, call) else { continue };
+        let text = format!(
+            "{} has applied the checked update {tag}, but the key {:?} still has the value of {}. The \
+             replica that checked {tag} already had that value, so {tag} must replace it.",
+            view.name_of(node),
+            key_of(put).unwrap_or_default(),
+            update(put),
+            tag = name(tag)
+        );
+        return Err(text.into());
+    }
+    Ok(())
 }
 
 /// After a checked update without a timeout, its client never reads, at any replica, a value that the
 /// checking replica had applied earlier. This includes values that another client had already deleted there.
 /// See `docs/reference/properties.md#a-client-reads-no-value-from-before-its-checked-update`.
-pub fn reads_no_earlier_value(view: &View<'_>) -> bool {
-    view.clients.iter().all(|client| {
-        let Some(answer) = client.last_answer.as_ref().map(|last| &last.answer) else {
-            return true;
-        };
-        let is_shown = |put: &Tag| answer.shown.contains(&format!("{:?}", name(*put)));
-        let shows_any =
-            |puts: Tags| answer.order.iter().any(|put| puts.contains(*put) && is_shown(put));
+pub fn reads_no_earlier_value(view: &View<'_>) -> Verdict {
+    for client in &view.clients {
+        let Some(answer) = client.last_answer.as_ref().map(|last| &last.answer) else { continue };
+        let is_shown = |put: Tag| answer.shown.contains(&format!("{:?}", name(put)));
 
-        let mut calls = answer.order.iter().filter_map(|tag| client.checked_calls.get(tag));
-        calls.all(|call| call.has_timed_out || call.earlier.is_none_or(|puts| !shows_any(puts.all)))
-    })
+        for tag in &answer.order {
+            let call = client.checked_calls.get(tag).filter(|call| !call.has_timed_out);
+            let Some(earlier) = call.and_then(|call| call.earlier) else { continue };
+            for put in answer.order.iter().filter(|put| earlier.all.contains(**put)) {
+                ensure!(
+                    !is_shown(*put),
+                    "After its checked update {tag}, {} reads {}. That has the value of update {}, which \
+                     the replica that checked {tag} had applied before it.",
+                    view.name_of_client(client),
+                    answer.shown,
+                    name(*put),
+                    tag = name(*tag)
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// A deletion that has seen one record of a put removes its value for good, however often the put was sent.
 /// See `docs/reference/properties.md#a-deleted-value-never-returns`.
-pub fn deleted_values_never_return(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, node)| {
-        let is_deleted = |put| deletions(node, put).any(|later| later.update.prev.covers(&put.ts));
-        puts(node).all(|put| !is_deleted(put) || !shows(node, put))
-    })
+pub fn deleted_values_never_return(view: &View<'_>) -> Verdict {
+    for (rm, node) in view.named_replicas() {
+        for put in puts(node) {
+            for deletion in deletions(node, put).filter(|later| later.update.prev.covers(&put.ts)) {
+                ensure!(
+                    !shows(node, put),
+                    "{rm} has applied {}, which had seen {} and deletes its key {:?}. But that key has \
+                     the deleted value again.",
+                    update(deletion),
+                    update(put),
+                    key_of(put).unwrap_or_default()
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Puts never replace each other in a circle, so a key that nobody has deleted keeps a value.
 /// See `docs/reference/properties.md#puts-leave-a-value`.
-pub fn puts_leave_a_value(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, node)| {
+pub fn puts_leave_a_value(view: &View<'_>) -> Verdict {
+    for (rm, node) in view.named_replicas() {
         let kept = puts(node).filter(|put| deletions(node, put).next().is_none());
-        kept.filter_map(key_of).all(|key| !texts_at(node, key).is_empty())
-    })
+        for key in kept.filter_map(key_of) {
+            ensure!(
+                !texts_at(node, key).is_empty(),
+                "{rm} has no value for the key {key:?}, although nobody has deleted it, and these puts \
+                 have written it: {}.",
+                join(puts(node).filter(|put| key_of(put) == Some(key)).map(update))
+            );
+        }
+    }
+    Ok(())
 }
 
 // ---- witnesses ----
@@ -101,7 +145,7 @@ pub fn takes_two_trips(view: &View<'_>) -> bool {
 /// A value survives a checked update that has timed out. This shows the limit of the guarantee: a retry keeps
 /// its dependencies, so it can miss a value.
 pub fn a_value_stays_after_a_timeout(view: &View<'_>) -> bool {
-    calls(view).any(|(tag, call)| call.has_timed_out && leaves_a_value(view, tag, call))
+    calls(view).any(|(tag, call)| call.has_timed_out && value_left(view, tag, call).is_some())
 }
 
 // ---- calls and records ----
@@ -110,12 +154,17 @@ fn calls<'a>(view: &'a View<'_>) -> impl Iterator<Item = (Tag, &'a CheckedCall)>
     view.clients.iter().flat_map(|client| &client.checked_calls).map(|(tag, call)| (*tag, call))
 }
 
-/// Returns whether a replica has applied the update, but still shows a value that the checking replica had.
-fn leaves_a_value(view: &View<'_>, tag: Tag, call: &CheckedCall) -> bool {
-    let Some(earlier) = call.earlier else { return false };
-    view.replicas.iter().any(|(_, node)| {
-        node.applied().contains(tag)
-            && puts(node).any(|put| earlier.shown.contains(tag_of(put)) && shows(node, put))
+/// Finds a replica that has applied the update, and a put whose value it still shows although the checking
+/// replica had that value.
+fn value_left<'a>(
+    view: &View<'a>,
+    tag: Tag,
+    call: &CheckedCall,
+) -> Option<(&'a ModelReplicaState, &'a Record)> {
+    let earlier = call.earlier?;
+    view.replicas.iter().filter(|(_, node)| node.applied().contains(tag)).find_map(|&(_, node)| {
+        let put = puts(node).find(|put| earlier.shown.contains(tag_of(put)) && shows(node, put))?;
+        Some((node, put))
     })
 }
 

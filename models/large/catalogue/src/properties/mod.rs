@@ -8,6 +8,7 @@
 //! reach, to show that its invariants do not hold vacuously.
 //!
 //! Each row of [`PROPERTIES`] names the module with its predicate, which reads the node states in a [`View`].
+//! The predicate of an invariant returns a [`Verdict`], which has the reason for a violation.
 //! `step_properties.rs` only reports what `node/` has found in single steps. `premises.rs` lists the
 //! situation that a model must reach to test each invariant.
 
@@ -19,6 +20,7 @@ mod convergence;
 pub mod fields;
 pub mod ordered;
 mod premises;
+pub mod reason;
 pub mod reconfiguration;
 mod sessions;
 mod step_properties;
@@ -29,6 +31,7 @@ mod witnesses;
 pub use premises::{PREMISES, Premise, premise_of};
 
 use crate::view::View;
+use reason::{Reason, Verdict};
 
 /// The part of a state that a property needs.
 ///
@@ -67,6 +70,8 @@ pub struct Property {
     pub scope: Scope,
     /// The predicate.
     pub holds: fn(&View<'_>) -> bool,
+    /// Returns why an invariant is violated, or `None` if it holds. A witness is never violated.
+    pub violation: fn(&View<'_>) -> Option<Reason>,
 }
 
 impl Property {
@@ -82,9 +87,14 @@ macro_rules! properties {
             name: $sentence,
             kind: Kind::$kind,
             scope: Scope::$scope,
-            holds: $holds,
+            holds: properties!(@holds $kind $holds),
+            violation: properties!(@violation $kind $holds),
         }),*]
     };
+    (@holds Always $predicate:path) => { |view| Verdict::is_ok(&$predicate(view)) };
+    (@holds Sometimes $predicate:path) => { $predicate };
+    (@violation Always $predicate:path) => { |view| $predicate(view).err() };
+    (@violation Sometimes $predicate:path) => { |_| None };
 }
 
 /// All invariants and witnesses.

@@ -7,9 +7,12 @@
 //! Each predicate reads a [`View`], the states of some nodes at one moment, which is unrelated to a view of
 //! consensus. `mod.rs` lists all properties.
 
-use super::step_properties::holds_in_steps;
+use super::{
+    reason::{Verdict, join, list},
+    step_properties::holds_in_steps,
+};
 use crate::{
-    application::{Application, Tag, Tags, Value},
+    application::{Application, Tag, Tags, Value, describe_request, name, names},
     node::{
         ModelReplicaState,
         consensus_step::{is_known, is_unfinished, open_proposal},
@@ -26,35 +29,63 @@ use chinwag_proto::{
 /// Each update has one position and one decision, and every reply to its client reports them. An update can
 /// get a second position only if a restore has lost its first one.
 /// See `docs/reference/properties.md#an-ordered-update-has-one-outcome`.
-pub fn one_outcome(view: &View<'_>) -> bool {
-    let agree = |a: &ModelReplicaState, b: &ModelReplicaState| {
-        let is_same = |r: &Record, s: &Record| r == s || a.has_skipped(s) || b.has_skipped(r);
-        ordered(a).all(|r| ordered(b).all(|s| r.update.id != s.update.id || is_same(r, s)))
+pub fn one_outcome(view: &View<'_>) -> Verdict {
+    holds_in_steps(view, violation::OUTCOME)?;
+
+    let agree = |a: &ModelReplicaState, b: &ModelReplicaState| -> Verdict {
+        for r in ordered(a) {
+            for s in ordered(b).filter(|s| s.update.id == r.update.id) {
+                ensure!(
+                    r == s || a.has_skipped(s) || b.has_skipped(r),
+                    "The request {:?} has two outcomes: {} has recorded {}, and {} has recorded {}.",
+                    r.update.id,
+                    view.name_of(a),
+                    with_dependencies(r),
+                    view.name_of(b),
+                    with_dependencies(s)
+                );
+            }
+        }
+        Ok(())
     };
-    holds_in_steps(view, violation::OUTCOME)
-        && view.all_pairs().all(|(a, b)| agree(a, a) && agree(a, b))
+    view.all_pairs().try_for_each(|(a, b)| agree(a, a).and_then(|()| agree(a, b)))
 }
 
 /// An ordered update survives the loss of a replica, because its client gets a reply only once it is chosen,
 /// and each acceptor holds the dependencies of the proposal that it has accepted.
 /// See `docs/reference/properties.md#an-ordered-update-survives-the-loss-of-a-replica`.
-pub fn survive_a_loss(view: &View<'_>) -> bool {
-    holds_in_steps(view, violation::UNCHOSEN)
-        && view.replicas.iter().all(|(_, node)| vote_without_dependencies(node).is_none())
-}
+pub fn survive_a_loss(view: &View<'_>) -> Verdict {
+    holds_in_steps(view, violation::UNCHOSEN)?;
 
-/// Returns the update that a replica has accepted without holding its dependencies.
-fn vote_without_dependencies(node: &ModelReplicaState) -> Option<&Record> {
-    let replica = &node.state.durable;
-    let first = replica.acceptor().accepted.as_ref()?.records.first()?;
-    (!replica.replica_ts().covers(&first.update.prev)).then_some(first)
+    for (rm, node) in view.named_replicas() {
+        let replica = &node.state.durable;
+        let Some(accepted) = &replica.acceptor().accepted else { continue };
+        let Some(first) = accepted.records.first() else { continue };
+        ensure!(
+            replica.replica_ts().covers(&first.update.prev),
+            "{rm} has accepted {}. That update depends on {:?}, but {rm} has received only {:?}. So \
+             the dependencies can be lost with the leader.",
+            describe_proposal(accepted),
+            first.update.prev,
+            replica.replica_ts()
+        );
+    }
+    Ok(())
 }
 
 /// At every replica, the granted withdrawals never exceed the deposits and their interest.
 /// See `docs/reference/properties.md#no-balance-is-ever-negative`.
-pub fn no_overdraft(view: &View<'_>) -> bool {
-    let mut values = view.replicas.iter().map(|(_, node)| &node.state.durable.value().value);
-    !values.any(|value| matches!(value, Value::Bank(account) if account.answer(&()) < 0))
+pub fn no_overdraft(view: &View<'_>) -> Verdict {
+    for (rm, node) in view.named_replicas() {
+        let Value::Bank(account) = &node.state.durable.value().value else { continue };
+        let balance = account.answer(&());
+        ensure!(
+            balance >= 0,
+            "{rm} has applied {}, so its balance is {balance}.",
+            list(node.operations())
+        );
+    }
+    Ok(())
 }
 
 /// The service is the bank, and a withdrawal could be granted.
@@ -65,36 +96,51 @@ pub fn a_bank_has_money(view: &View<'_>) -> bool {
 
 /// Each position of the total order has one update, with one decision, and replicas apply them in this order.
 /// See `docs/reference/properties.md#ordered-updates-run-in-the-same-order-everywhere`.
-pub fn same_order(view: &View<'_>) -> bool {
-    let alike = |a: &ModelReplicaState, b: &ModelReplicaState| {
-        let same = |r: &Record| b.received.get(&r.key()).is_none_or(|other| **other == *r);
-        ordered(a).all(same)
-    };
-    let in_order = |node: &ModelReplicaState| {
-        let positions =
-            ordered(node).map(|r| node.order().iter().position(|tag| *tag == r.update.op.tag));
-        let places: Vec<_> = positions.flatten().collect();
-        places.is_sorted()
-    };
+pub fn same_order(view: &View<'_>) -> Verdict {
+    for ((i, a), (j, b)) in view.named_pairs() {
+        for record in ordered(a) {
+            let Some(other) = b.received.get(&record.key()) else { continue };
+            ensure!(
+                **other == *record,
+                "Two replicas disagree about one position: {i} has recorded {}, but {j} has recorded {}.",
+                with_dependencies(record),
+                with_dependencies(other)
+            );
+        }
 
-    view.replica_pairs().all(|((_, a), (_, b))| alike(a, b) && in_order(a) && in_order(b))
+        let place = |r: &Record| a.order().iter().position(|tag| *tag == r.update.op.tag);
+        ensure!(
+            ordered(a).filter_map(place).is_sorted(),
+            "{i} has applied {}, but the total order is {}.",
+            names(a.order()),
+            join(ordered(a).map(at_position))
+        );
+    }
+    Ok(())
 }
 
 /// The same updates run before an immediate one on every replica.
 /// See `docs/reference/properties.md#an-immediate-update-has-one-place-among-all-updates`.
-pub fn immediate_updates_have_one_place(view: &View<'_>) -> bool {
+pub fn immediate_updates_have_one_place(view: &View<'_>) -> Verdict {
     let before = |node: &ModelReplicaState, tag: Tag| {
         let place = node.order().iter().position(|other| *other == tag)?;
-        Some(Tags::from_iter(node.order()[..place].iter().copied()))
+        Some(Tags::from_slice(&node.order()[..place]))
     };
 
-    view.replica_pairs().all(|((_, a), (_, b))| {
-        differ_by_restore(a, b)
-            || immediate(a).all(|tag| {
-                let places = before(a, tag).zip(before(b, tag));
-                places.is_none_or(|(in_a, in_b)| in_a == in_b)
-            })
-    })
+    for ((i, a), (j, b)) in view.named_pairs().filter(|((_, a), (_, b))| !differ_by_restore(a, b)) {
+        for tag in immediate(a) {
+            let Some((in_a, in_b)) = before(a, tag).zip(before(b, tag)) else { continue };
+            ensure!(
+                in_a == in_b,
+                "Before the immediate update {}, {i} has applied {in_a}, but {j} has applied {in_b}. \
+                 Their orders are {} and {}.",
+                name(tag),
+                names(a.order()),
+                names(b.order())
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether one replica has an ordered update that the other has lost in a restore from a backup. The
@@ -103,75 +149,161 @@ pub fn differ_by_restore(a: &ModelReplicaState, b: &ModelReplicaState) -> bool {
     ordered(a).any(|r| b.has_skipped(r)) || ordered(b).any(|r| a.has_skipped(r))
 }
 
-/// Two proposals with the same ballot have the same updates, so a vote for a ballot is unambiguous.
+/// Two proposals with the same number in the same view have the same updates, so a vote is unambiguous.
 /// See `docs/reference/properties.md#a-ballot-belongs-to-one-proposal`.
-pub fn ballots_are_unique(view: &View<'_>) -> bool {
-    let agree = |a, b| proposals(a).all(|p| proposals(b).all(|q| p.ballot != q.ballot || p == q));
-    !view.constants.step_properties || view.all_pairs().all(|(a, b)| agree(a, b))
+pub fn ballots_are_unique(view: &View<'_>) -> Verdict {
+    if !view.constants.step_properties {
+        return Ok(());
+    }
+
+    for (a, b) in view.all_pairs() {
+        for p in proposals(a) {
+            for q in proposals(b).filter(|q| q.ballot == p.ballot) {
+                ensure!(
+                    p == q,
+                    "There are two versions of {:?}. At {} it is {}, but at {} it is {}.",
+                    p.ballot,
+                    view.name_of(a),
+                    join(p.records.iter().map(|record| with_dependencies(record))),
+                    view.name_of(b),
+                    join(q.records.iter().map(|record| with_dependencies(record)))
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// A leader counts only votes and answers that were given, and remembers the view of each of its proposals.
 /// See `docs/reference/properties.md#a-leader-and-its-acceptors-agree-on-their-votes`.
-pub fn votes_agree(view: &View<'_>) -> bool {
-    !view.constants.step_properties || view.replica_pairs().all(|(a, b)| agree_on_votes(a, b))
+pub fn votes_agree(view: &View<'_>) -> Verdict {
+    if !view.constants.step_properties {
+        return Ok(());
+    }
+    view.replica_pairs().try_for_each(|(a, b)| agree_on_votes(a, b))
 }
 
 /// Compares what replica `a` has counted as a leader or candidate with what acceptor `b` has promised.
 fn agree_on_votes(
     (leader, a): (ReplicaId, &ModelReplicaState),
     (acceptor, b): (ReplicaId, &ModelReplicaState),
-) -> bool {
+) -> Verdict {
     let led = a.state.durable.acceptor().view;
     let promised = b.state.durable.acceptor();
     let voted = promised.accepted.as_ref().map(|accepted| accepted.ballot);
-    let ballots = || proposals(a).chain(proposals(b)).map(|proposal| proposal.ballot);
 
-    let counts_correctly = match &a.state.consensus.phase {
-        Phase::Follower => true,
+    match &a.state.consensus.phase {
+        Phase::Follower => {}
         Phase::Candidate { joined } => {
-            let was_given = joined.get(&acceptor).is_none_or(|reported| {
+            if let Some(reported) = joined.get(&acceptor) {
                 let reported = reported.as_ref().map(|proposal| proposal.ballot);
                 let is_complete = voted == reported || voted.is_some_and(|v| v.view > led);
-                promised.view >= led && is_complete
-            });
-            was_given && ballots().all(|ballot| ballot.view != led)
+                ensure!(
+                    promised.view >= led && is_complete,
+                    "{leader:?} believes that {acceptor:?} has joined {led:?} and had accepted {}. But \
+                     {acceptor:?} is in {:?}, and has accepted {}.",
+                    list(reported),
+                    promised.view,
+                    list(voted)
+                );
+            }
         }
-        Phase::Leader { count, proposal, accepted_by, .. } => {
-            let counted = if accepted_by.contains(&acceptor) { proposal.as_ref() } else { None };
-            counted.is_none_or(|proposal| voted >= Some(proposal.ballot))
-                && ballots().all(|ballot| ballot.view != led || ballot.count <= *count)
+        Phase::Leader { proposal, accepted_by, .. } => {
+            if let Some(proposal) = proposal.as_ref().filter(|_| accepted_by.contains(&acceptor)) {
+                ensure!(
+                    voted >= Some(proposal.ballot),
+                    "{leader:?} counts the vote of {acceptor:?} for {}, but {acceptor:?} has accepted {}.",
+                    describe_proposal(proposal),
+                    list(voted)
+                );
+            }
         }
-    };
+    }
 
-    counts_correctly && ballots().all(|ballot| ballot.view.leader != leader || ballot.view <= led)
+    let held = proposals(a).map(|p| (leader, p)).chain(proposals(b).map(|p| (acceptor, p)));
+    for (holder, proposal) in held {
+        let ballot = proposal.ballot;
+        let is_remembered = match a.state.consensus.phase {
+            Phase::Follower => true,
+            Phase::Candidate { .. } => ballot.view != led,
+            Phase::Leader { count, .. } => ballot.view != led || ballot.count <= count,
+        };
+        ensure!(
+            is_remembered,
+            "{holder:?} holds {}. {leader:?} is in that view, but has forgotten this proposal, and can \
+             give its number to another one.",
+            describe_proposal(proposal)
+        );
+        ensure!(
+            ballot.view.leader != leader || ballot.view <= led,
+            "{holder:?} holds {}. But {leader:?} has forgotten that it led this view, and can start it \
+             again with other proposals.",
+            describe_proposal(proposal)
+        );
+    }
+    Ok(())
 }
 
-/// A proposal with a higher ballot than a chosen one has the same updates, or begins at a later position. It
-/// contains no request that already has an earlier position, and a replica recognises a duplicate of each
-/// ordered update that it holds.
+/// A later proposal than a chosen one has the same updates, or begins at a later position. It contains no
+/// request that already has an earlier position, and a replica recognises a duplicate of each ordered update
+/// that it holds.
 /// See `docs/reference/properties.md#higher-ballots-keep-a-chosen-proposal`.
-pub fn chosen_proposals_are_kept(view: &View<'_>) -> bool {
-    let keeps = |id: ReplicaId, a: &ModelReplicaState, later: &Proposal<Application>| {
-        // A leader accepts its own proposal only when it is chosen.
-        let accepted = a.state.durable.acceptor().accepted.as_ref();
-        let chosen =
-            accepted.filter(|own| own.ballot.view.leader == id && own.ballot <= later.ballot);
+pub fn chosen_proposals_are_kept(view: &View<'_>) -> Verdict {
+    if !view.constants.step_properties {
+        return Ok(());
+    }
 
-        let first = later.records.first().map_or(0, |record| record.key().seq);
-        let is_new = |old: &Record| {
-            old.key().seq >= first || later.records.iter().all(|r| r.update.id != old.update.id)
-        };
-        chosen
-            .is_none_or(|chosen| chosen.records == later.records || chosen.last_position() < first)
-            && ordered(a).all(is_new)
+    for ((id, a), (other, b)) in view.replica_pairs() {
+        for record in ordered(a) {
+            ensure!(
+                is_known(&a.state, record.update.id),
+                "{id:?} has recorded {}, but would not recognise a retry of the request {:?}.",
+                at_position(record),
+                record.update.id
+            );
+        }
+
+        let held = proposals(a).map(|p| (id, p)).chain(proposals(b).map(|p| (other, p)));
+        for (holder, later) in held {
+            keeps_positions((id, a), holder, later)?;
+        }
+    }
+    Ok(())
+}
+
+/// Checks the proposal `later`, which `holder` has, against what replica `a` has chosen and recorded.
+fn keeps_positions(
+    (id, a): (ReplicaId, &ModelReplicaState),
+    holder: ReplicaId,
+    later: &Proposal<Application>,
+) -> Verdict {
+    let first = later.records.first().map_or(0, |record| record.key().seq);
+    let held = || {
+        let verb = if later.ballot.view.leader == holder { "has made" } else { "has accepted" };
+        format!("{holder:?} {verb} {}", describe_proposal(later))
     };
-    let knows =
-        |node: &ModelReplicaState| ordered(node).all(|r| is_known(&node.state, r.update.id));
 
-    !view.constants.step_properties
-        || view.replica_pairs().all(|((id, a), (_, b))| {
-            knows(a) && proposals(a).chain(proposals(b)).all(|later| keeps(id, a, later))
-        })
+    // A leader accepts its own proposal only when it is chosen.
+    let accepted = a.state.durable.acceptor().accepted.as_ref();
+    let chosen = accepted.filter(|own| own.ballot.view.leader == id && own.ballot <= later.ballot);
+    if let Some(chosen) = chosen {
+        ensure!(
+            chosen.records == later.records || chosen.last_position() < first,
+            "A quorum has chosen {}. But {}, which would replace that choice.",
+            describe_proposal(chosen),
+            held()
+        );
+    }
+
+    for old in ordered(a).filter(|old| old.key().seq < first) {
+        ensure!(
+            later.records.iter().all(|r| r.update.id != old.update.id),
+            "{id:?} has recorded {}. But {}, which would give that request a second position.",
+            at_position(old),
+            held()
+        );
+    }
+    Ok(())
 }
 
 /// Returns the proposals that a replica has accepted, or for which it collects votes.
@@ -184,15 +316,34 @@ pub fn proposals(node: &ModelReplicaState) -> impl Iterator<Item = &Proposal<App
 /// position that a client has seen. They answer each request whose dependencies they have. Only the reply to
 /// a recorded immediate update may wait, because it needs all members.
 /// See `docs/reference/properties.md#a-quorum-makes-progress-while-a-minority-stays-down`.
-pub fn quorum_makes_progress(view: &View<'_>) -> bool {
+pub fn quorum_makes_progress(view: &View<'_>) -> Verdict {
     if !view.constants.outage {
-        return true;
+        return Ok(());
     }
 
     let membership = view.constants.membership;
     let acceptors = || view.replicas.iter().filter(|(id, _)| membership.has_entry(*id));
-    acceptors().all(|(_, node)| {
+    for (id, node) in acceptors() {
         let replica = &node.state.durable;
+        let acceptor = replica.acceptor();
+        let ordered = replica.value_ts().ordered();
+        ensure!(
+            !is_unfinished(&node.state),
+            "{id:?} has accepted {}, and has its barrier at {}. But consensus never finishes: the log \
+             of {id:?} stays at {:?}.",
+            join(acceptor.accepted.iter().map(|proposal| describe_proposal(proposal))),
+            acceptor.barrier,
+            replica.replica_ts()
+        );
+        for (peer, other) in acceptors() {
+            ensure!(
+                other.applied() == node.applied(),
+                "{id:?} ends with {} applied, but {peer:?} with {}.",
+                names(node.order()),
+                names(other.order())
+            );
+        }
+
         let may_wait = |sent: &InFlight<Application>| {
             let is_recorded = match &sent.request {
                 Request::Update(op) | Request::Independent(op) => {
@@ -202,16 +353,27 @@ pub fn quorum_makes_progress(view: &View<'_>) -> bool {
             };
             is_recorded || !replica.value_ts().covers(&sent.prev)
         };
-
-        let ordered = replica.value_ts().ordered();
-        !is_unfinished(&node.state)
-            && acceptors().all(|(_, other)| other.applied() == node.applied())
-            && view.clients.iter().all(|c| c.state.in_flight.values().all(may_wait))
-            && view
-                .clients
-                .iter()
-                .all(|c| c.state.ts.ordered() <= ordered || has_lost_barrier(view))
-    })
+        for client in &view.clients {
+            let fe = view.name_of_client(client);
+            for (number, sent) in &client.state.in_flight {
+                ensure!(
+                    may_wait(sent),
+                    "{fe} never gets the reply to its {} ({fe}#{number}), although the quorum {} runs, \
+                     and {id:?} has the dependencies {:?}. {id:?} ends in {:?}.",
+                    describe_request(&sent.request),
+                    list(acceptors().map(|(id, _)| id)),
+                    sent.prev,
+                    acceptor.view
+                );
+            }
+            ensure!(
+                client.state.ts.ordered() <= ordered || has_lost_barrier(view),
+                "{fe} has seen position {}, but {id:?} never gets beyond position {ordered}.",
+                client.state.ts.ordered()
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Returns whether a stopped replica had raised its barrier. Its reply to a causal update may then have told
@@ -229,4 +391,21 @@ pub fn immediate(node: &ModelReplicaState) -> impl Iterator<Item = Tag> {
 /// Returns the ordered updates that a replica has received, sorted by position.
 pub fn ordered(node: &ModelReplicaState) -> impl Iterator<Item = &Record> {
     node.records().filter(|record| record.origin == ReplicaId::SEQUENCER)
+}
+
+/// Describes a proposal: `proposal 1 in view 1 of rm0, with a(Withdraw(10)) at position 1`.
+pub fn describe_proposal(proposal: &Proposal<Application>) -> String {
+    let records = proposal.records.iter().map(|record| at_position(record));
+    let configuration = proposal.configuration.iter().map(|new| new.to_string());
+    format!("{:?}, with {}", proposal.ballot, join(records.chain(configuration)))
+}
+
+/// Describes an ordered record: `a(Withdraw(10)) at position 1`.
+pub fn at_position(record: &Record) -> String {
+    format!("{:?} at position {}", record.update.op, record.key().seq)
+}
+
+/// Describes an ordered record with its dependencies, because two records can differ in nothing else.
+fn with_dependencies(record: &Record) -> String {
+    format!("{} after {:?}", at_position(record), record.update.prev)
 }

@@ -7,6 +7,7 @@
 //! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties. A
 //! *witness* is a situation that a model must reach.
 
+use super::reason::{Verdict, join, update};
 use crate::{
     node::{Goal, ModelReplicaState},
     view::{Record, View},
@@ -16,86 +17,120 @@ use chinwag_proto::membership::{Configuration, MemberState};
 /// All replicas that enter an epoch of a timeline have the same configuration for it, and that configuration
 /// has at least one member.
 /// See `docs/reference/properties.md#each-epoch-has-one-configuration`.
-pub fn epochs_have_one_configuration(view: &View<'_>) -> bool {
-    view.all_pairs().all(|(a, b)| {
-        configurations(a).all(|x| {
-            x.is_sound() && configurations(b).all(|y| x.is_after(y) || y.is_after(x) || x == y)
-        })
-    })
+pub fn epochs_have_one_configuration(view: &View<'_>) -> Verdict {
+    for (a, b) in view.all_pairs() {
+        let [i, j] = [a, b].map(|node| view.name_of(node));
+        for x in configurations(a) {
+            ensure!(x.is_sound(), "{i} has entered {x}, which is not a valid configuration.");
+            for y in configurations(b) {
+                ensure!(
+                    x.is_after(y) || y.is_after(x) || x == y,
+                    "{i} has entered {x}, but {j} has entered another configuration for the same epoch: {y}."
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// In the end, the running replicas have every record whose origin was not removed as lost, and every record
 /// that a replica held when it asked to leave.
 /// See `docs/reference/properties.md#only-a-lost-member-loses-records`.
-pub fn only_lost_members_lose_records(view: &View<'_>) -> bool {
-    view.every_replica().all(|(_, source)| missing_records(view, source).next().is_none())
+pub fn only_lost_members_lose_records(view: &View<'_>) -> Verdict {
+    for (_, source) in view.every_replica() {
+        for record in surviving_records(source) {
+            for (rm, node) in view.named_replicas() {
+                ensure!(
+                    node.received.contains_key(&record.key()),
+                    "{rm} never receives {}. {} had that record, and was not removed as lost.",
+                    update(record),
+                    view.name_of(source)
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
-/// Returns the records of a replica that must survive, and that a running replica lacks.
-fn missing_records<'a>(
-    view: &'a View<'_>,
-    source: &'a ModelReplicaState,
-) -> impl Iterator<Item = &'a Record> {
-    let must_survive = |record: &&Record| {
+/// Returns the records of a replica that must survive.
+fn surviving_records(source: &ModelReplicaState) -> impl Iterator<Item = &Record> {
+    source.records().filter(|record| {
         source.changes.as_ref().is_some_and(|state| {
             let handed = state.held_at_leave.as_ref().map_or(0, |ts| ts.get(record.origin));
             state.goal != Goal::Lost && (record.origin == state.id || record.key().seq <= handed)
         })
-    };
-    let is_missing = |record: &&Record| {
-        view.replicas.iter().any(|(_, node)| !node.received.contains_key(&record.key()))
-    };
-
-    source.records().filter(must_survive).filter(is_missing)
+    })
 }
 
 /// In the end, each new replica is a member, each removed one has shut down, and all others have the same
 /// configuration. No entry waits to be closed, no member is leaving or in an old period, and no record waits
 /// for its dependencies.
 /// See `docs/reference/properties.md#every-reconfiguration-is-finished`.
-pub fn changes_are_finished(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, node)| unfinished(view, node).is_none())
+pub fn changes_are_finished(view: &View<'_>) -> Verdict {
+    view.replicas.iter().try_for_each(|(_, node)| is_finished(view, node))
 }
 
-/// Returns the reason why the reconfigurations are not finished at a running replica.
-pub fn unfinished(view: &View<'_>, local: &ModelReplicaState) -> Option<&'static str> {
-    let goal = local.changes.as_ref()?.goal;
+/// Checks that the reconfigurations are finished at a running replica.
+fn is_finished(view: &View<'_>, local: &ModelReplicaState) -> Verdict {
+    let Some(goal) = local.changes.as_ref().map(|state| state.goal) else { return Ok(()) };
+    let rm = view.name_of(local);
     let replica = &local.state.durable;
     let running = view.replicas.iter().filter(|(_, node)| node.member_name().is_some()).count();
     let Some(configuration) = replica.configuration() else {
         // The only member cannot leave.
         let is_alone = running == 1 && matches!(goal, Goal::Left | Goal::ReadReplica);
         let has_changed = view.replicas.iter().any(|(_, node)| node.state.durable.epoch() > 0);
-        return (!is_alone || has_changed).then_some("has no configuration");
+        ensure!(is_alone && !has_changed, "{rm} never gets a new configuration.");
+        return Ok(());
     };
 
     let is_member =
         local.member_name().is_some_and(|name| configuration.name_of(name.id) == Some(name));
-    let has_goal = match goal {
-        Goal::Member => is_member,
-        Goal::ReadReplica => true,
-        Goal::Left | Goal::Lost => is_member && running == 1,
-    };
+    match goal {
+        Goal::Member => {
+            ensure!(is_member, "{rm} never becomes a member: it ends in {configuration}.")
+        }
+        Goal::ReadReplica => {}
+        Goal::Left | Goal::Lost => ensure!(
+            is_member && running == 1,
+            "{rm} should leave or be removed, but never shuts down: it ends in {configuration}."
+        ),
+    }
 
-    let problems = [
-        (!has_goal, "has not joined, or has not ended"),
-        (
-            view.replicas.iter().any(|(_, node)| node.state.durable.epoch() > configuration.epoch),
-            "has an old configuration",
-        ),
-        (
-            configuration.members().count() != running,
-            "has a member in its configuration that does not run",
-        ),
-        (configuration.membership().lost != 0, "has an entry that is not closed"),
-        (
-            configuration.members().any(|(_, member)| member.period < configuration.period),
-            "has a member in an old period",
-        ),
-        (replica.leave_request().is_some(), "still refuses updates"),
-        (replica.pending_count() > 0, "has a blocked record"),
-    ];
-    problems.into_iter().find_map(|(is_true, problem)| is_true.then_some(problem))
+    for (other, node) in view.named_replicas() {
+        let epoch = node.state.durable.epoch();
+        ensure!(
+            epoch <= configuration.epoch,
+            "{rm} ends in {configuration}, but {other} has reached epoch {epoch}."
+        );
+    }
+    ensure!(
+        configuration.members().count() == running,
+        "{rm} ends in {configuration}, but the number of running members is {running}."
+    );
+    ensure!(
+        configuration.membership().lost == 0,
+        "{rm} ends in {configuration}, and never closes the entry of the lost member."
+    );
+    for (name, member) in configuration.members() {
+        ensure!(
+            member.period >= configuration.period,
+            "{rm} ends in {configuration}, but {name} stays in period {}.",
+            member.period
+        );
+    }
+
+    ensure!(
+        replica.leave_request().is_none(),
+        "{rm} ends in {configuration}, and still refuses updates because it has asked to leave."
+    );
+    ensure!(
+        replica.pending_count() == 0,
+        "{rm} ends in {configuration} with its value at {:?}, and never applies {}.",
+        replica.value_ts(),
+        join(replica.pending().map(|r| format!("{} with the timestamp {:?}", update(&r), r.ts)))
+    );
+    Ok(())
 }
 
 /// Returns the configurations that a replica has entered.

@@ -5,11 +5,12 @@
 //! A step property restates a part of a handler, so add one only for a mistake that no other property finds.
 //! Most such mistakes cost time or memory, but the replicas still converge: for example, a missing pull.
 
+use super::reason::{Reason, Verdict};
 use crate::{node::violation, view::View};
 
 macro_rules! holds_in_steps {
     ($($(#[$doc:meta])* $name:ident => $bit:ident;)*) => {
-        $($(#[$doc])* pub fn $name(view: &View<'_>) -> bool { holds_for_all(view, violation::$bit) })*
+        $($(#[$doc])* pub fn $name(view: &View<'_>) -> Verdict { holds_for_all(view, violation::$bit) })*
     };
 }
 
@@ -65,7 +66,7 @@ holds_in_steps! {
     /// A record is discarded once it is applied and every member is known to hold it.
     /// See `docs/reference/properties.md#a-log-record-is-discarded-once-every-replica-is-known-to-have-it`.
     logs_are_collected => COLLECTED;
-    /// An acceptor never returns to an earlier view, ballot or barrier, and reports only durable promises.
+    /// An acceptor never returns to an earlier view, proposal or barrier, and reports only durable promises.
     /// See `docs/reference/properties.md#an-acceptor-keeps-its-promises`.
     promises_are_kept => PROMISE;
     /// A leader counts exactly the votes for its proposal, and only chosen proposals enter a log.
@@ -128,15 +129,18 @@ holds_in_steps! {
     restores_are_safe => RESTORE;
 }
 
-/// Returns whether no node has violated this step property, including replicas that have lost their state
-/// since.
-fn holds_for_all(view: &View<'_>, invariant: u64) -> bool {
-    holds_in_steps(view, invariant)
-        && view.every_replica().all(|(_, node)| node.violations & invariant == 0)
+/// Checks that no node has violated this step property, including replicas that have lost their state since.
+fn holds_for_all(view: &View<'_>, invariant: u64) -> Verdict {
+    holds_in_steps(view, invariant)?;
+    lacks_bit(view.lost.iter().map(|(_, node)| node.violations), invariant)
 }
 
-/// Returns whether no client or serving replica has violated this step property.
-pub(super) fn holds_in_steps(view: &View<'_>, invariant: u64) -> bool {
+/// Checks that no client or serving replica has violated this step property.
+pub(super) fn holds_in_steps(view: &View<'_>, invariant: u64) -> Verdict {
     let replicas = view.replicas.iter().map(|(_, node)| node.violations);
-    replicas.chain(view.clients.iter().map(|c| c.violations)).all(|broken| broken & invariant == 0)
+    lacks_bit(replicas.chain(view.clients.iter().map(|c| c.violations)), invariant)
+}
+
+fn lacks_bit(mut violations: impl Iterator<Item = u64>, bit: u64) -> Verdict {
+    if violations.any(|broken| broken & bit != 0) { Err(Reason::Step(bit)) } else { Ok(()) }
 }

@@ -7,9 +7,10 @@
 //! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties. A
 //! *witness* is a situation that a model must reach.
 
+use super::reason::{Verdict, join, list, update};
 use crate::{
     application::{Tag, Value, name},
-    node::ModelReplicaState,
+    node::{ModelReplicaState, READINGS},
     store::{LOCK, PAIR, TTL_MS, texts},
     view::{Record, View},
 };
@@ -18,54 +19,105 @@ use chinwag_service::store::{Blob, Condition, Store, StoreOp};
 /// Unless an update replaces it, a text stays until its time to live has really passed, or forever if it has
 /// none. A wrong clock may cause an early expiry only at a replica that can reach no peer.
 /// See `docs/reference/properties.md#nothing-expires-early`.
-pub fn nothing_expires_early(view: &View<'_>) -> bool {
-    early_expiries(view).is_empty()
-}
-
-/// Describes the texts that have expired early.
-pub fn early_expiries(view: &View<'_>) -> Vec<String> {
-    let mut found = Vec::new();
+pub fn nothing_expires_early(view: &View<'_>) -> Verdict {
     for (id, node) in &view.replicas {
-        if node.clock.as_ref().is_some_and(|clock| clock.has_expired_early) {
-            found.push(format!(
-                "{id:?} has removed a value by a clock that it could know to be wrong."
-            ));
+        let rm = view.name_of(node);
+        if let Some(reading) = node.clock.as_ref().and_then(|clock| clock.early_reading) {
+            let is_expiry = |r: &&Record| matches!(operation(r), Some(StoreOp::Expire(_)));
+            let own = node.records().filter(|record| record.origin == *id).filter(is_expiry);
+            let text = format!(
+                "{rm} has issued {}, although values live until {TTL_MS} ms. It could know that this may \
+                 be too early: {}.",
+                list(own.last().map(|record| &record.update.op)),
+                READINGS[usize::from(reading)]
+            );
+            return Err(text.into());
         }
 
         for (record, text, has_ttl) in missing_texts(node) {
-            if !has_ttl || !applied(node).any(|later| may_end(view, later, record)) {
-                let update = name(record.update.op.tag);
-                found.push(format!("{id:?} lacks the text {text:?} of update {update} too soon."));
-            }
+            let key = operation(record).map(StoreOp::key).unwrap_or_default();
+            ensure!(
+                has_ttl && applied(node).any(|later| may_end(view, later, record)),
+                "{rm} has lost the text {text:?} that {} wrote to the key {key:?}. No update has \
+                 replaced it, and {}.",
+                update(record),
+                why_it_must_stay(view, record, has_ttl)
+            );
         }
     }
-    found
+    Ok(())
+}
+
+/// Says why a write that nothing has replaced must not have disappeared.
+fn why_it_must_stay(view: &View<'_>, write: &Record, has_ttl: bool) -> String {
+    if !has_ttl {
+        return "it has no time to live".to_owned();
+    }
+    if !is_lease(write) {
+        return "no expiry has seen it".to_owned();
+    }
+
+    for (_, maker) in view.every_replica() {
+        let mut ticks = maker.clock.iter().flat_map(|clock| &clock.ticks);
+        if let Some((tick, ages)) = ticks.find(|(tick, _)| evicts(tick, write)) {
+            return format!(
+                "{} has ended this lease of {TTL_MS} ms with the tick {} when only {} ms had surely passed",
+                view.name_of(maker),
+                name(tick.update.op.tag),
+                ages.get(&write.update.op.tag).copied().unwrap_or(0)
+            );
+        }
+    }
+    "no tick has ended this lease".to_owned()
 }
 
 /// If the clocks keep running, every text with a time to live eventually disappears.
 /// See `docs/reference/properties.md#every-deadline-eventually-passes`.
-pub fn deadlines_pass(view: &View<'_>) -> bool {
-    view.replicas.iter().filter(|(_, node)| node.clock.is_some()).all(|(_, node)| {
-        let mut timed = node.records().filter_map(timed_write);
-        timed.all(|(key, text)| !texts_at(node, key).contains(text))
-    })
+pub fn deadlines_pass(view: &View<'_>) -> Verdict {
+    for (rm, node) in view.named_replicas().filter(|(_, node)| node.clock.is_some()) {
+        for record in node.records() {
+            let Some((key, text)) = timed_write(record) else { continue };
+            ensure!(
+                !texts_at(node, key).contains(text),
+                "{rm} keeps the text {text:?} at the key {key:?} forever, although {} gave it a time to \
+                 live of {TTL_MS} ms.",
+                update(record)
+            );
+        }
+    }
+    Ok(())
 }
 
 /// Clients hold a lock in the order in which they joined its queue. A renewal keeps the client's place and
 /// fencing token, and only the guarded writes of the first client take effect.
 /// See `docs/reference/properties.md#a-lock-has-one-holder-at-each-position`.
-pub fn locks_have_one_holder(view: &View<'_>) -> bool {
-    view.replicas.iter().filter(|(_, node)| store(node).is_some()).all(|(_, node)| {
+pub fn locks_have_one_holder(view: &View<'_>) -> Verdict {
+    for (rm, node) in view.named_replicas().filter(|(_, node)| store(node).is_some()) {
         let record_of = |tag: &Tag| node.records().find(|record| record.update.op.tag == *tag);
         let mut queue = Vec::new();
-        let are_allowed = node
-            .order()
-            .iter()
-            .filter_map(record_of)
-            .all(|record| apply_to_queue(&mut queue, record));
+        for record in node.order().iter().filter_map(record_of) {
+            ensure!(
+                apply_to_queue(&mut queue, record),
+                "{rm} has applied {:?}, which had to be declined, because the queue of the lock had {}.",
+                record.update.op,
+                join(
+                    queue
+                        .iter()
+                        .map(|entry| format!("{} with the token {}", entry.holder, entry.fence))
+                )
+            );
+        }
 
-        are_allowed && queue.iter().map(|entry| entry.holder).eq(texts_at(node, LOCK))
-    })
+        let holders = || queue.iter().map(|entry| entry.holder);
+        ensure!(
+            holders().eq(texts_at(node, LOCK)),
+            "{rm} has {} in the queue of the lock, but after {} it should have {}.",
+            list(texts_at(node, LOCK)),
+            list(node.operations()),
+            list(holders())
+        );
+    }
+    Ok(())
 }
 
 /// A client in the queue of the lock.
@@ -104,8 +156,19 @@ fn apply_to_queue<'a>(queue: &mut Vec<QueueEntry<'a>>, record: &'a Record) -> bo
 
 /// Two keys that every update changes together always have the same texts.
 /// See `docs/reference/properties.md#a-batch-takes-effect-whole-or-not-at-all`.
-pub fn batches_are_atomic(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, node)| texts_at(node, PAIR[0]) == texts_at(node, PAIR[1]))
+pub fn batches_are_atomic(view: &View<'_>) -> Verdict {
+    let [left, right] = PAIR;
+    for (rm, node) in view.named_replicas() {
+        ensure!(
+            texts_at(node, left) == texts_at(node, right),
+            "{rm} has {} at the key {left:?}, but {} at {right:?}. It has applied {}, and each of these \
+             changes both keys.",
+            list(texts_at(node, left)),
+            list(texts_at(node, right)),
+            list(node.operations())
+        );
+    }
+    Ok(())
 }
 
 // ---- witnesses ----
@@ -204,13 +267,19 @@ fn missing_texts(node: &ModelReplicaState) -> impl Iterator<Item = (&Record, &St
 fn may_end(view: &View<'_>, later: &Record, write: &Record) -> bool {
     match operation(later) {
         Some(StoreOp::Expire(_)) => !is_lease(write) && later.update.prev.covers(&write.ts),
-        Some(StoreOp::Evict(all)) if all.iter().any(|one| one.position == write.ts.ordered()) => {
+        _ if evicts(later, write) => {
             let clocks = view.every_replica().filter_map(|(_, maker)| maker.clock.as_ref());
             let mut made = clocks.flat_map(|clock| &clock.ticks).filter(|(own, _)| own == later);
             made.all(|(_, ages)| ages.get(&write.update.op.tag) == Some(&TTL_MS))
         }
         _ => false,
     }
+}
+
+/// Returns whether `later` is a tick that ends the lease of `write`.
+fn evicts(later: &Record, write: &Record) -> bool {
+    let Some(StoreOp::Evict(all)) = operation(later) else { return false };
+    all.iter().any(|one| one.position == write.ts.ordered())
 }
 
 /// Returns the records of the store operations that a replica has applied.

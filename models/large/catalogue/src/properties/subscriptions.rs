@@ -6,8 +6,9 @@
 //!
 //! Each predicate reads a [`View`], the states of some nodes at one moment. `mod.rs` lists all properties.
 
+use super::reason::{Verdict, join, update};
 use crate::{
-    application::{FENCE, Tag, Tags, Value},
+    application::{Application, FENCE, Tag, Tags, Value, name, names},
     node::{FeedState, ModelReplicaState, panics},
     view::{Record, View},
 };
@@ -16,8 +17,13 @@ use chinwag_proto::{causal::Timestamp, node::Unseen};
 /// A subscriber that resumes from any cursor of any replica gets exactly the updates that it has not seen,
 /// in this replica's order. It is told that its cursor is too old only if the feed may lack some of them.
 /// See `docs/reference/properties.md#a-subscriber-gets-every-update-once-and-in-order`.
-pub fn subscribers_get_every_update_once(view: &View<'_>) -> bool {
-    view.replica_pairs().all(|((_, a), (_, b))| wrong_poll(a, b).is_none())
+pub fn subscribers_get_every_update_once(view: &View<'_>) -> Verdict {
+    for ((rm, a), (_, b)) in view.named_pairs() {
+        if let Some(mistake) = wrong_poll(a, b) {
+            return Err(format!("{rm} {mistake}.").into());
+        }
+    }
+    Ok(())
 }
 
 /// Polls `here` from each cursor of `here` and of `other`, and describes the first wrong result.
@@ -59,16 +65,50 @@ fn first_wrong_poll(here: &ModelReplicaState, other: &ModelReplicaState) -> Opti
                 }
             };
 
-            if !is_right || short.len() != kept || short.is_empty() != (kept == 0) {
+            if !is_right {
+                return Some(wrong_reply(here, kept, (cursor, *seen), &result));
+            }
+            if short.len() != kept || short.is_empty() != (kept == 0) {
                 return Some(format!(
-                    "has applied {:?} and keeps {kept} of them in its feed. A subscriber at \
-                     {cursor:?} has seen {seen:?}, and gets {result:?}",
-                    here.applied()
+                    "cannot shorten its feed of {} updates to {kept}",
+                    feed.len()
                 ));
             }
         }
     }
     None
+}
+
+/// Describes the wrong reply of a replica whose feed has `kept` updates. The subscriber has a cursor,
+/// and has seen some updates.
+fn wrong_reply(
+    here: &ModelReplicaState,
+    kept: usize,
+    (cursor, seen): (&Timestamp, Tags),
+    reply: &Unseen<Application>,
+) -> String {
+    let reply = match reply {
+        Unseen::NotYet => "tells it to wait".to_owned(),
+        Unseen::TooOld => "tells it that its cursor is too old".to_owned(),
+        Unseen::Updates(updates) if updates.is_empty() => {
+            "tells it that it is up to date".to_owned()
+        }
+        Unseen::Updates(updates) => {
+            format!("sends it {}", join(updates.iter().map(|(_, op)| name(op.tag))))
+        }
+    };
+
+    let unknown = seen.difference(here.applied());
+    let situation = if unknown.is_empty() {
+        format!("has seen {seen}, and lacks {}", join(unseen(here, seen).map(name)))
+    } else {
+        format!("has seen {unknown}, which this replica lacks")
+    };
+    format!(
+        "has applied {}, and keeps {kept} of these updates in its feed. A subscriber with the cursor \
+         {cursor:?} {situation}. But the replica {reply}",
+        names(here.order())
+    )
 }
 
 fn unseen(replica: &ModelReplicaState, seen: Tags) -> impl Iterator<Item = Tag> {
@@ -79,28 +119,43 @@ fn unseen(replica: &ModelReplicaState, seen: Tags) -> impl Iterator<Item = Tag> 
 /// has reported. If an update was trimmed from the log while a member was absent, only the reporting replica
 /// must have applied it.
 /// See `docs/reference/properties.md#a-settled-update-is-applied-everywhere`.
-pub fn settled_updates_are_applied(view: &View<'_>) -> bool {
-    view.replica_pairs().all(|((_, a), (j, b))| {
+pub fn settled_updates_are_applied(view: &View<'_>) -> Verdict {
+    for ((_, a), (j, b)) in view.replica_pairs() {
         let matters = view.waits_for(j) && !a.has_removed(b);
         let replica = &a.state.durable;
         let is_trimmed = |ts| replica.discarded().covers(ts) && !replica.everywhere().covers(ts);
 
-        settled(a).all(|r| {
-            let tag = r.update.op.tag;
-            a.applied().contains(tag)
-                && (!matters || is_trimmed(&r.ts) || b.applied().contains(tag))
-        })
-    })
+        for record in settled(a) {
+            let peer = (matters && !is_trimmed(&record.ts)).then_some(b);
+            for node in [a].into_iter().chain(peer) {
+                ensure!(
+                    node.applied().contains(record.update.op.tag),
+                    "{} has told its service that every member has applied {}, but {} has applied only {}.",
+                    view.name_of(a),
+                    update(record),
+                    view.name_of(node),
+                    names(node.order())
+                );
+            }
+        }
+    }
+    Ok(())
 }
 
 /// In the end, the service knows that all of its updates are settled, so that it keeps no tombstones.
 /// See `docs/reference/properties.md#every-update-is-eventually-settled`.
-pub fn all_settled(view: &View<'_>) -> bool {
-    view.replicas.iter().all(|(_, node)| {
+pub fn all_settled(view: &View<'_>) -> Verdict {
+    for (rm, node) in view.named_replicas() {
         let replica = &node.state.durable;
-        let Value::Settled(entries) = &replica.value().value else { return true };
-        covers(entries, replica.value_ts())
-    })
+        let Value::Settled(entries) = &replica.value().value else { continue };
+        ensure!(
+            covers(entries, replica.value_ts()),
+            "{rm} ends with its value at {:?}, but never tells its service that every member has applied {}.",
+            replica.value_ts(),
+            join(node.records().filter(|r| !covers(entries, &r.ts)).map(update))
+        );
+    }
+    Ok(())
 }
 
 /// Returns the records that the service of a replica regards as settled.

@@ -3,12 +3,13 @@
 //! the results.
 //!
 //! `reference.rs` is a simple second implementation of the store, and `sequences.rs` compares the two.
-//! `members.rs` does so for the updates that members admit. A *tag* is the number of an update within a
-//! model.
+//! `members.rs` does so for the updates that members admit. `words.rs` describes operations and values. A
+//! *tag* is the number of an update within a model.
 
 pub mod members;
 pub(crate) mod reference;
 pub mod sequences;
+pub(crate) mod words;
 
 use crate::application::{Tag, name};
 pub use chinwag_models::seeded_bugs::StoreBug;
@@ -16,7 +17,7 @@ use chinwag_proto::{
     causal::RequestId,
     service::{Order, Service},
 };
-use chinwag_service::store::{Blob, Condition, Store, StoreOp, StoreQuery, Version};
+use chinwag_service::store::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
 use serde::{Deserialize, Serialize};
 
 /// The duration of every lease and of every key that expires, in milliseconds.
@@ -243,7 +244,12 @@ pub fn texts(store: &Store, key: &str) -> Vec<String> {
 /// Returns all keys of the models with their versions and values, as text.
 pub(crate) fn show(store: &Store) -> String {
     let keys = [PRESENCE, LOCK, SETTING, PAIR[0], PAIR[1]].map(String::from);
-    format!("{:?}", store.answer(&StoreQuery::Read(keys.into())))
+    match store.answer(&StoreQuery::Read(keys.into())) {
+        StoreAnswer::Items(items) => {
+            format!("{{{}}}", Vec::from_iter(items.iter().map(words::item)).join("; "))
+        }
+        other => format!("{other:?}"),
+    }
 }
 
 /// Returns the update that writes a text, with a time to live if one is given.

@@ -10,6 +10,8 @@
 //! *declines* the operation by turning it into `StoreOp::Unexpected` if one fails. A *change* is one
 //! operation in a batch.
 
+use super::words;
+use crate::properties::reason::join;
 use chinwag_proto::{
     causal::{ReplicaId, RequestId, Timestamp},
     service::{AppliedUpdate, Keys, Recent, Service, Timeout},
@@ -136,7 +138,17 @@ impl ReferenceStore {
             }
         };
 
-        ensure!(is_correct, "decides {asked:?} as {decided:?}, behind {so_far:?} in one proposal");
+        ensure!(
+            is_correct,
+            "{} the request ({}), behind {} in the same proposal",
+            match decided {
+                StoreOp::Unexpected(_) => "declines".to_owned(),
+                _ if decided == asked => "grants".to_owned(),
+                _ => format!("decides on ({}) for", words::operation(decided)),
+            },
+            words::operation(asked),
+            join(so_far.iter().map(|op| format!("({})", words::operation(op))))
+        );
         Ok(())
     }
 
@@ -245,7 +257,12 @@ impl ReferenceStore {
 
         for Item { key, version, values, .. } in items {
             let expected = self.values(&key);
-            ensure!(values == expected, "has {values:?} at {key:?} in place of {expected:?}");
+            ensure!(
+                values == expected,
+                "has {} at {key:?} in place of {}",
+                words::values(&values),
+                words::values(&expected)
+            );
 
             let writes = self.sources_of(&key);
             let known = self.version(&key);

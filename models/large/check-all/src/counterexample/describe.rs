@@ -4,17 +4,17 @@
 //! of faults is shown as the number that remains.
 
 use chinwag_model_catalogue::{
-    application::{Application, Tags, name, names},
+    application::{Application, Tags, describe_request, name},
     model_checker::{Envelope, Receivers},
     node::{
-        Header, LifeStage, ModelClientState, ModelReplicaState, NodeState, UNLIMITED, violation,
+        Header, LifeStage, ModelClientState, ModelReplicaState, NodeState, UNLIMITED,
+        describe_membership_message, violation,
     },
     view::Record,
 };
 use chinwag_proto::{
     Gossip, Message,
     causal::{RecordKey, Timestamp},
-    service::Request,
 };
 use serde_json::{Map, Value, json};
 
@@ -123,7 +123,7 @@ fn log_line(record: &Record, value_ts: &Timestamp, local: &ModelReplicaState) ->
 }
 
 /// Returns the first dependency that the value lacks.
-pub(super) fn first_missing(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKey> {
+fn first_missing(prev: &Timestamp, value_ts: &Timestamp) -> Option<RecordKey> {
     prev.first_beyond(value_ts)
 }
 
@@ -154,74 +154,83 @@ fn describe_client(local: &ModelClientState) -> Value {
     shown
 }
 
-/// Describes a client's request in a few words.
-pub(super) fn describe_request(request: &Request<Application>) -> String {
-    match request {
-        Request::Update(op) => format!("update {op:?}"),
-        Request::Independent(op) => format!("independent update {op:?}"),
-        Request::Query(()) => "query".to_owned(),
-        Request::Tell { to, .. } => format!("tell {to:?}"),
-    }
-}
-
 /// Returns a vector timestamp as a JSON array of numbers.
 pub(super) fn entries(ts: &Timestamp) -> Value {
     json!(ts.entries().map(|(_, count)| count).collect::<Vec<_>>())
 }
 
-/// Describes each violation in the bit set that a node keeps as ghost state.
-fn describe_violations(bits: u64) -> Vec<&'static str> {
+/// Describes each violation in the bit set that a node keeps as ghost state. Each text continues a sentence
+/// that begins with the node's name.
+pub(super) fn describe_violations(bits: u64) -> Vec<&'static str> {
     let known = [
-        (violation::REPLY, "replied with too small a timestamp"),
-        (violation::MONOTONE, "a timestamp decreased"),
-        (violation::DURABLE, "sent before it was durable"),
-        (violation::JOURNALLED_TWICE, "journalled a record twice"),
-        (violation::LATE_DUPLICATE, "accepted a late duplicate as new"),
-        (violation::AVAILABLE, "left a request unanswered"),
-        (violation::OWN_WRITES, "did not read its own write"),
-        (violation::MONOTONIC_READS, "read older data than before"),
-        (violation::CLIENT_MESSAGE, "did not see an update that it had heard of"),
-        (violation::FRESH, "got an answer older than its session"),
-        (violation::READ_ONLY, "accepted an update although it is a read replica"),
-        (violation::ACKNOWLEDGED, "did not acknowledge exactly its finished requests"),
-        (violation::SAME_REQUEST, "changed a request that was open, or used its number again"),
-        (violation::RETRIED, "did not send a request in time, or sent it to the wrong replica"),
-        (violation::REPORTED, "did not report a reply to its caller exactly once"),
-        (violation::NEEDLESS_WAIT, "delayed a request needlessly, or sent it too early"),
-        (violation::SESSION_TS, "has a timestamp that is not the sum of its replies"),
-        (violation::LIMIT, "exceeded a limit"),
-        (violation::TIMERS, "lacks a timer that it needs, or has a needless one"),
+        (
+            violation::REPLY,
+            "replies with a timestamp that does not cover all its records of the update",
+        ),
+        (violation::MONOTONE, "lets one of its timestamps decrease"),
+        (violation::DURABLE, "sends a message before its content is on disk"),
+        (violation::JOURNALLED_TWICE, "writes a record to its journal that it has already"),
+        (violation::LATE_DUPLICATE, "accepts a late duplicate as new"),
+        (violation::AVAILABLE, "does not answer a request that it could answer alone"),
+        (violation::OWN_WRITES, "does not read its own write"),
+        (violation::MONOTONIC_READS, "reads older data than before"),
+        (violation::CLIENT_MESSAGE, "does not see an update that it has heard of"),
+        (violation::FRESH, "gets an answer that is older than its session"),
+        (violation::READ_ONLY, "accepts an update although it is a read replica"),
+        (
+            violation::ACKNOWLEDGED,
+            "sends a request that does not acknowledge exactly its finished requests",
+        ),
+        (
+            violation::SAME_REQUEST,
+            "changes the number, the dependencies or the content of an open request",
+        ),
+        (violation::RETRIED, "does not send a request that is due to the replica whose turn it is"),
+        (violation::REPORTED, "does not report a reply to its caller exactly once"),
+        (violation::NEEDLESS_WAIT, "holds a request back without need, or sends it too early"),
+        (
+            violation::SESSION_TS,
+            "does not merge exactly the timestamps that it has received into its own",
+        ),
+        (violation::LIMIT, "has more open requests than its limit allows"),
+        (violation::TIMERS, "does not run a timer for exactly its peers or its open requests"),
         (violation::CONSENSUS_TIMER, "waits for consensus without a timer"),
-        (violation::GOSSIP, "did not gossip exactly the records that its peer may lack"),
-        (violation::FRAGMENTS, "split a message into fragments with different content"),
-        (violation::GOSSIP_ACCEPTED, "did not store the content of a gossip message"),
-        (violation::LOSS, "did not report that it has lost updates, or reported it without reason"),
-        (violation::PULL, "did not ask for a missing update, or did not send one"),
-        (violation::BATCH, "did not send a full batch to every partner"),
-        (violation::COLLECTED, "kept a record that everyone is known to hold"),
+        (violation::GOSSIP, "does not gossip exactly the records that its peer may lack"),
+        (violation::FRAGMENTS, "sends fragments that do not add up to the whole gossip message"),
+        (violation::GOSSIP_ACCEPTED, "does not store the content of a gossip message"),
+        (violation::LOSS, "misjudges whether it has lost updates"),
+        (violation::PULL, "does not ask for a missing update, or does not send one"),
+        (violation::BATCH, "does not send a full batch to every partner"),
+        (violation::COLLECTED, "keeps a record that everyone is known to hold"),
         (violation::MALFORMED, "has a state that no replica can have"),
-        (violation::REPLIED, "did not give the correct reply to a request"),
-        (violation::OUTCOME, "told a client an outcome that differs from its log"),
-        (violation::UNCHOSEN, "replied to an ordered update before a quorum had accepted it"),
-        (violation::PROMISE, "broke a consensus promise, or reported one that it had not made"),
-        (violation::QUORUM, "miscounted its votes, or recorded an update without a quorum"),
-        (violation::PROPOSAL, "miscounted the replicas in its view, or made a wrong proposal"),
-        (violation::BARRIER, "miscounted the raised barriers, or did not wait for them"),
-        (violation::EVERYWHERE, "replied to an immediate update that a member may lack"),
-        (violation::PROGRESS, "omitted a consensus step that was due"),
-        (violation::REPLICATED, "replied before enough replicas had the update"),
-        (violation::STARTING, "served too early or too late after its start"),
-        (violation::STATE_LOST, "misjudged whether a replica has lost state"),
-        (violation::PANIC, "panicked"),
-        (violation::SNAPSHOT, "did not trim or install a snapshot as it should"),
-        (violation::CONFIGURATION, "accepted a configuration that cannot follow its own"),
+        (violation::REPLIED, "does not give the correct reply to a request"),
+        (violation::OUTCOME, "tells a client a position or a decision that differs from its log"),
+        (violation::UNCHOSEN, "replies to an ordered update that it has not recorded as chosen"),
+        (violation::PROMISE, "breaks a promise of consensus"),
+        (violation::QUORUM, "miscounts its votes, or records an update without a quorum"),
+        (violation::PROPOSAL, "miscounts the replicas in its view, or makes a wrong proposal"),
+        (violation::BARRIER, "miscounts the raised barriers, or does not wait for them"),
+        (violation::EVERYWHERE, "replies to an immediate update that a member may lack"),
+        (violation::PROGRESS, "omits a step of consensus that is due"),
+        (
+            violation::REPLICATED,
+            "does not hold a reply exactly until enough replicas have the update",
+        ),
+        (violation::STARTING, "serves too early or too late after its start"),
+        (violation::STATE_LOST, "misjudges whether a replica has lost state"),
+        (violation::PANIC, "panics"),
+        (violation::SNAPSHOT, "does not trim or install a snapshot as it should"),
+        (violation::CONFIGURATION, "accepts a configuration that cannot follow its own"),
         (violation::COMMAND, "would act on a command that it must ignore"),
         (violation::STORE, "differs from a plain sequential store"),
-        (violation::STOPWATCH, "omitted or hurried a tick"),
-        (violation::EPOCH, "followed a removed member, another epoch or a lost update"),
-        (violation::PERIOD, "mishandled the identifiers of a period or of a blocked record"),
+        (violation::STOPWATCH, "omits or hurries a tick"),
+        (violation::EPOCH, "follows a removed member, another epoch or a lost update"),
+        (violation::PERIOD, "mishandles the identifiers of a period or of a blocked record"),
         (violation::RESTORE, "cannot be restored correctly"),
-        (violation::READ_REPLICA, "kept the wrong records for read replicas, or did not send them"),
+        (
+            violation::READ_REPLICA,
+            "keeps the wrong records for read replicas, or does not send them",
+        ),
     ];
     known.iter().filter(|(bit, _)| bits & bit != 0).map(|(_, text)| *text).collect()
 }
@@ -241,9 +250,10 @@ pub fn label(message: &Message<Application>) -> String {
     match message {
         Message::Update(u) => format!("update {:?} {:?} after {:?}", u.id, u.op, u.prev),
         Message::Query { id, prev, .. } => format!("query {id:?} after {prev:?}"),
-        Message::Tell { ts, body } => {
-            format!("news of {} at {ts:?}", describe_client_message(body))
-        }
+        Message::Tell { ts, body } => match mentioned_updates(body) {
+            Some(updates) => format!("news of {updates:?} at {ts:?}"),
+            None => describe_membership_message(body).to_owned(),
+        },
         Message::Gossip(gossip) => gossip_label(gossip),
         Message::UpdateReply { .. }
         | Message::QueryReply { .. }
@@ -260,13 +270,9 @@ pub(super) fn gossip_label(gossip: &Gossip<Application>) -> String {
     format!("{:?}{relays}", Gossip { table: Vec::new(), ..gossip.clone() })
 }
 
-/// Describes a message between clients.
-pub(super) fn describe_client_message(body: &[u8]) -> String {
-    let word = <[u8; 4]>::try_from(body).map(u32::from_le_bytes);
-    word.map_or_else(
-        |_| chinwag_model_catalogue::node::describe_membership_message(body).to_owned(),
-        |tags| format!("{:?}", Tags(tags)),
-    )
+/// Returns the updates that a message between clients mentions, or `None` for a message between replicas.
+pub(super) fn mentioned_updates(body: &[u8]) -> Option<Tags> {
+    Some(Tags(u32::from_le_bytes(body.try_into().ok()?)))
 }
 
 /// Describes a message in flight in one line: `fe0 -> rm1: update fe0#0 a after [0,0]`.
@@ -277,9 +283,4 @@ pub fn describe_envelope(envelope: &Envelope<Message<Application>>, lanes: &[Str
         Receivers::Any { first, end } => format!("any of {} to {}", lane(first), lane(end - 1)),
     };
     format!("{} -> {to}: {}", lane(envelope.src), label(&envelope.message))
-}
-
-/// Lists the updates that a replica has applied, in order: `<a b>`.
-pub(super) fn applied_order(local: &ModelReplicaState) -> String {
-    names(local.order())
 }

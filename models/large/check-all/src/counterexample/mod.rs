@@ -21,15 +21,14 @@ use chinwag_diagrams::{Lane, LaneKind, Run, RunOutcome, RunStep};
 use chinwag_model_catalogue::{
     application::name,
     model::{Links, Model, NetworkModel, ReplicaChoice, Restart},
-    model_checker::{self, Expectation, PropertyInfo, Stage, System as _, TERMINATION, Trace},
+    model_checker::{self, Expectation, PropertyInfo, Stage, Trace},
     node::{ClientAction, NodeState, UNLIMITED},
-    properties::{PROPERTIES, Scope},
     system::{NodeEvent, System},
-    view::View,
 };
 use chinwag_models::seeded_bugs::SeededBug;
 use chinwag_proto::{Message, node::Limits};
 use field_names::with_readable_names;
+use std::iter;
 use steps::RunBuilder;
 
 /// An action of a model.
@@ -53,16 +52,13 @@ pub struct RunContext<'a> {
 /// Converts a trace to a run that the renderers can draw.
 pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_>) -> Run {
     let mut builder = RunBuilder::start(system, &trace.start);
-    // For each step of the trace, the index of its first step in the run.
+    // For each step of the trace, and for its end, the index of its first step in the run.
     let mut first_run_step = Vec::new();
-    let mut found_after = is_found_in(system, context.property, &trace.start).then_some(0);
     for step in &trace.steps {
         first_run_step.push(builder.run.steps.len());
         builder.add_step(system, step);
-        if found_after.is_none() && is_found_in(system, context.property, &step.after) {
-            found_after = Some(builder.run.steps.len());
-        }
     }
+    first_run_step.push(builder.run.steps.len());
 
     let repeats_from =
         if trace.is_endless { loop_start(trace).map(|index| first_run_step[index]) } else { None };
@@ -75,17 +71,16 @@ pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_
         replay: context.replay.to_owned(),
         ..builder.run
     };
-    add_verdict(system, trace, context, found_after, &mut run);
+    add_verdict(system, trace, context, &first_run_step, &mut run);
     run
 }
 
-/// Adds the verdict and its explanation to `run`. `found_after` is the number of the run's steps after which
-/// the property was first violated or witnessed. `None` stands for the end of the run.
+/// Adds the verdict and its explanation to `run`. `first_run_step` maps the steps of the trace to its steps.
 fn add_verdict(
     system: &System,
     trace: &Trace<System>,
     context: &RunContext<'_>,
-    found_after: Option<usize>,
+    first_run_step: &[usize],
     run: &mut Run,
 ) {
     let Some(property) = context.property else {
@@ -94,8 +89,9 @@ fn add_verdict(
         return;
     };
 
-    let found_after = found_after.unwrap_or(run.steps.len());
-    let at = found_after.checked_sub(1).map_or(0, |index| run.step_number(index));
+    let found_after = steps_until_found(trace, property);
+    let last = first_run_step[found_after].checked_sub(1);
+    let at = last.map_or(0, |index| run.step_number(index));
     let fair = trace.steps.last().is_some_and(|step| step.stage == Stage::Fair);
     if property.expectation == Expectation::Sometimes {
         run.outcome = RunOutcome::Witnessed;
@@ -110,15 +106,10 @@ fn add_verdict(
         _ => format!("violated at step {at}"),
     };
 
-    let (before, after) = states_around_violation(trace, property, system);
-    let constants = system.model.constants();
-    let previous = View::new(&constants, before.locals.iter().enumerate());
-    let view = View::new(&constants, after.locals.iter().enumerate());
-    let find_busy_nodes = || busy_nodes(system, after);
-    let reasons = violation::explain_violation(property.name, &previous, &view, find_busy_nodes);
-
-    if let Some(step) = found_after.checked_sub(1).and_then(|index| run.steps.get_mut(index)) {
-        step.violates = Some(reasons.first().cloned().unwrap_or_else(|| property.name.to_owned()));
+    let reasons = violation::explain(system, trace, found_after, property, run);
+    // No step is to blame for a state that is wrong from the start.
+    if let Some(index) = last.filter(|_| at > 0) {
+        run.steps[index].violates = reasons.first().cloned();
     }
     run.explain = reasons;
     if let Some(seeded_bug) = context.seeded_bug {
@@ -128,41 +119,11 @@ fn add_verdict(
     }
 }
 
-/// Returns the names of the nodes that still have work to do in `state`, to explain why gossip never ends.
-fn busy_nodes(system: &System, state: &ModelState) -> Vec<String> {
-    let nodes = state.locals.iter().enumerate();
-    let busy = nodes.filter(|(node, local)| !system.fair(*node, local).is_empty());
-    busy.map(|(node, _)| system.node_name(node)).collect()
-}
-
-/// Returns the states before and after the first step that violates the property. If no single state violates
-/// it, as with liveness, returns those around the last step.
-fn states_around_violation<'t>(
-    trace: &'t Trace<System>,
-    property: &PropertyInfo,
-    system: &System,
-) -> (&'t ModelState, &'t ModelState) {
-    let violating =
-        trace.steps.iter().find(|step| is_found_in(system, Some(property), &step.after));
-    match violating.or(trace.steps.last()) {
-        Some(step) => (&step.before, &step.after),
-        None => (&trace.start, &trace.start),
-    }
-}
-
-/// Returns whether `state` alone violates or witnesses the property.
-fn is_found_in(system: &System, info: Option<&PropertyInfo>, state: &ModelState) -> bool {
-    let Some(info) = info.filter(|info| info.bit != TERMINATION) else { return false };
-    let Some(property) = PROPERTIES.iter().find(|property| property.name == info.name) else {
-        return false;
-    };
-    if matches!(property.scope, Scope::Idle | Scope::End) {
-        return false; // These properties apply only to the quiescent state at the end of the trace.
-    }
-
-    let constants = system.model.constants();
-    let holds = (property.holds)(&View::new(&constants, state.locals.iter().enumerate()));
-    holds == (info.expectation == Expectation::Sometimes)
+/// Returns the number of steps after which the property is first violated or witnessed.
+fn steps_until_found(trace: &Trace<System>, property: &PropertyInfo) -> usize {
+    let verdicts = trace.steps.iter().map(|step| step.verdict);
+    let mut verdicts = iter::once(trace.start_verdict).chain(verdicts);
+    verdicts.position(|verdict| property.is_found_by(verdict)).unwrap_or(trace.steps.len())
 }
 
 /// Returns the index of the step with which the loop of an endless trace begins.

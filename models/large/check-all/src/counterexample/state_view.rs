@@ -1,9 +1,9 @@
 //! Describes a node's state as structured JSON, which the explorer's page lays out in tables. In contrast,
 //! [`describe`] flattens it to lines of text for diagrams.
 
-use super::describe::{describe, describe_request, entries};
+use super::describe::{describe, entries};
 use chinwag_model_catalogue::{
-    application::name,
+    application::{describe_request, name},
     node::{ModelClientState, ModelReplicaState, NodeState},
 };
 use chinwag_service::dynamic::view;
@@ -22,7 +22,8 @@ pub fn state_view(local: &NodeState) -> Value {
 fn replica_view(local: &ModelReplicaState) -> Value {
     let state = &local.state;
     let value = local.state.durable.value();
-    let mut shown = view::state_view(state, usize::MAX, |record| json!(name(record.update.op.tag)));
+    let mut shown =
+        view::state_view(state, usize::MAX, |record| json!(name(record.update.op.tag)), entries);
     shown["value"] = json!(value.order.iter().map(|tag| name(*tag)).collect::<Vec<_>>());
     shown["shows"] = json!(value.value.show());
     shown

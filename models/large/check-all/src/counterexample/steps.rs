@@ -6,7 +6,7 @@
 
 use super::{
     Action, ModelState,
-    describe::{describe_client_message, gossip_label, label},
+    describe::{gossip_label, label, mentioned_updates},
     describe_script, lane, with_change,
 };
 use chinwag_diagrams::{MessageRef, Run, RunStep, SentMessage, StepKind};
@@ -103,7 +103,8 @@ impl RunBuilder {
     }
 }
 
-fn only_receiver(to: Receivers) -> Option<usize> {
+/// Returns the receiver of a message, or `None` if any of several can take it.
+pub(super) fn only_receiver(to: Receivers) -> Option<usize> {
     match to {
         Receivers::Node(node) => Some(node),
         Receivers::Any { first, end } => (end == first + 1).then_some(first),
@@ -157,9 +158,10 @@ fn describe_receipt(message: &Message<Application>, from: &str) -> String {
         Message::Refused { id, reason } => format!("is refused {id:?}: {reason:?}"),
         Message::Gossip(gossip) => format!("receives {} from {from}", gossip_label(gossip)),
         Message::Pull { .. } => format!("is asked by {from} for missing records"),
-        Message::Tell { body, .. } => {
-            format!("hears of {} from {from}", describe_client_message(body))
-        }
+        Message::Tell { body, .. } => match mentioned_updates(body) {
+            Some(updates) => format!("hears of {updates:?} from {from}"),
+            None => format!("receives from {from} {}", label(message)),
+        },
     }
 }
 
@@ -168,7 +170,12 @@ fn describe_consensus(consensus: &ConsensusMessage<Application>, from: &str) -> 
     match consensus {
         ConsensusMessage::Forward(update) => format!("gets update {:?} from {from}", update.id),
         ConsensusMessage::NewView { view } => format!("hears that {:?} wants to lead", view.leader),
-        ConsensusMessage::Joined { .. } => format!("hears that {from} has joined its view"),
+        ConsensusMessage::Joined { accepted: None, .. } => {
+            format!("hears that {from} has joined its view")
+        }
+        ConsensusMessage::Joined { accepted: Some(last), .. } => {
+            format!("hears that {from} has joined its view, and had accepted {last:?}")
+        }
         ConsensusMessage::Propose(proposal) => {
             format!("is asked by {from} for a vote on {proposal:?}")
         }

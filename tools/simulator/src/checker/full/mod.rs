@@ -293,7 +293,7 @@ fn initial_state(config: &ClusterConfig, id: ReplicaId) -> ModelReplicaState {
         handshake: None,
         polling: None,
         has_fetched_snapshot: false,
-        failure: None,
+        mistakes: Default::default(),
         violations: 0,
     }
 }

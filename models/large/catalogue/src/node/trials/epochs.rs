@@ -75,7 +75,15 @@ impl Trial<'_> {
         let all = self.node.members(replica).replicas;
         let is_held =
             HeldReplies::new(self.node.id, all).hold(id, &Timestamp::zero(1), (), &self.after);
-        ensure!(is_held == (leaving != 0), "miscounts the copies while a member leaves");
+        ensure!(
+            is_held == (leaving != 0),
+            "{} a reply that needs copies at all {all} members, when {} is leaving",
+            if is_held { "holds back" } else { "releases" },
+            match leaving {
+                0 => "none".to_owned(),
+                _ => format!("rm{}", leaving.trailing_zeros()),
+            }
+        );
         Ok(())
     }
 
@@ -150,7 +158,11 @@ impl Trial<'_> {
             let may_learn = is_whole
                 && (is_member || self.entered_epoch())
                 && (is_current || name.id == from && epoch < configuration.epoch);
-            ensure!(!learns || may_learn, "believes {gossip:?} of epoch {epoch} about {name}");
+            ensure!(
+                !learns || may_learn,
+                "notes that {name} has {new:?}, because of gossip that {from:?} sent in epoch {epoch}. \
+                 It must not trust that gossip in {configuration}"
+            );
 
             let joins = self.node.joins_as(replica, gossip, member.directory).is_some();
             ensure!(
@@ -283,7 +295,11 @@ impl Trial<'_> {
         for input in inputs {
             let step = self.then(input);
             let is_ignored = step.has_no_effect() && step.fx.start_timers.is_empty();
-            ensure!(is_ignored, "follows {:?} in {configuration}", step.input);
+            ensure!(
+                is_ignored,
+                "acts on {}, which it must ignore in {configuration}",
+                describe(&step.input)
+            );
         }
         Ok(())
     }
@@ -314,4 +330,20 @@ impl Trial<'_> {
 
 fn gossip_from(from: ReplicaId, gossip: Gossip<Application>) -> Input<Application> {
     Input::Message(Sender::Replica(from), Message::Gossip(gossip))
+}
+
+/// Describes an input that a replica must ignore.
+fn describe(input: &Input<Application>) -> String {
+    match input {
+        Input::Message(Sender::Replica(from), Message::Gossip(gossip))
+            if gossip.configuration.sender.timeline == LATER =>
+        {
+            format!("gossip that {from:?} has sent after another restore")
+        }
+        Input::Message(Sender::Replica(from), message) => {
+            format!("the message {message:?} from {from:?}")
+        }
+        Input::Timer(timer) => format!("the timer for {timer:?}"),
+        _ => format!("{input:?}"),
+    }
 }

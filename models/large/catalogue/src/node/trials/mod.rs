@@ -73,8 +73,9 @@ impl<'a> Trial<'a> {
 
     /// Runs all trials. The error is the first failure, as a bit of [`violation`] and a description.
     pub fn check(&self) -> Result<(), (u64, String)> {
-        let judge = |bit, outcome: Outcome| outcome.map_err(|failure| (bit, failure));
-        judge(violation::STORE, self.compare_with_reference_store())?;
+        let differs =
+            |failure| (violation::STORE, format!("differs from a plain store: it {failure}"));
+        self.compare_with_reference_store().map_err(differs)?;
         judge(violation::STOPWATCH, self.try_stopwatches())?;
         judge(violation::EPOCH, self.try_epochs())?;
         judge(violation::PROGRESS, self.try_commands())?;
@@ -99,8 +100,8 @@ impl<'a> Trial<'a> {
         let idle = Self::new(replica, &ghost.state, &Input::Clock(0), ghost);
         let step = Self { before: before.clone(), ..idle };
 
-        step.try_foreign_messages().map_err(|failure| (violation::EPOCH, failure))?;
-        step.try_restores().map_err(|failure| (violation::RESTORE, failure))
+        judge(violation::EPOCH, step.try_foreign_messages())?;
+        judge(violation::RESTORE, step.try_restores())
     }
 
     /// Runs a step of the same replica from another state.
@@ -173,6 +174,12 @@ impl<'a> Trial<'a> {
         let records = own.chain(open_proposal(&self.after)).flat_map(|proposal| &proposal.records);
         records.filter(|record| earlier.iter().all(|old| !old.records.contains(record))).collect()
     }
+}
+
+/// Turns the failure of a trial into a bit of [`violation`] and the mistake of the replica.
+fn judge(bit: u64, outcome: Outcome) -> Result<(), (u64, String)> {
+    outcome
+        .map_err(|failure| (bit, format!("fails a test on a copy of its new state: it {failure}")))
 }
 
 /// Returns an update for a trial, from a client outside the model. It does not change the value.

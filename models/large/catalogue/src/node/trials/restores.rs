@@ -64,7 +64,11 @@ impl Trial<'_> {
         let all: Tags = self.ghost.records().map(|record| record.update.op.tag).collect();
         let order = &new.value().order;
         let has_all = Tags::from_slice(order) == all && order.len() == all.0.count_ones() as usize;
-        ensure!(has_all, "has {all:?}, and a restore of it applies {:?}", Tags::from_slice(order));
+        ensure!(
+            has_all,
+            "has received {all}, but a restore from its backup applies {}",
+            Tags::from_slice(order)
+        );
 
         let configuration = self.node.configuration(&new);
         let is_alone =
@@ -142,7 +146,14 @@ impl Trial<'_> {
             let is_applied = self.restore(backup, LATER).pending_count() == 0;
             ensure!(
                 is_applied == is_plausible,
-                "misjudges the lost dependency {count} in a restore"
+                "{} a record in a restore, although that record depends on \
+                 {UNKNOWN_REPLICA:?}:{count}, which {}",
+                if is_applied { "applies" } else { "does not apply" },
+                if is_plausible {
+                    "was lost with an unknown member"
+                } else {
+                    "cannot have existed"
+                }
             );
         }
         Ok(())

@@ -73,7 +73,16 @@ impl Trial<'_> {
         let is_idle = matches!(late.before.consensus.phase, Phase::Leader { .. })
             && open_proposal(&late.before).is_none();
         let ticks = |step: &Self| step.decided().iter().any(|record| is_tick(record));
-        ensure!(ticks(&late) == is_idle, "omits a tick that is due");
+        ensure!(
+            ticks(&late) == is_idle,
+            "{} after {TTL_MS} ms, when the lease from position {} has run out",
+            if is_idle {
+                "is an idle leader, but proposes no tick"
+            } else {
+                "proposes a tick out of turn"
+            },
+            timeouts[0].position
+        );
 
         let update =
             trial_update(Payload::Ordered, self.after.durable.period(), Timestamp::zero(1));
