@@ -168,6 +168,17 @@ fn link_to_an_absent_event_is_reported() {
 }
 
 #[test]
+fn queued_update_is_not_seen_as_a_write() {
+    let explorer = explorer(&[]);
+    let start = json!({ "model": "bank-leader-change", "until": "a client writes twice" });
+
+    let found = explorer.state(&explorer.post("/api/find", &start)["place"]);
+
+    assert_eq!(explorer.state(&json!({ "model": "bank-leader-change" }))["seen"], json!([]));
+    assert!(found["messages"].to_string().contains("update fe0#1"), "{}", found["messages"]);
+}
+
+#[test]
 fn explorer_ends_at_its_memory_limit() {
     assert_exit(&check(&["explore", "--port", "0", "--memory-limit", "1MiB"]), 3);
 }

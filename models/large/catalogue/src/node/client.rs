@@ -482,7 +482,7 @@ fn decode_tags(body: &[u8]) -> Tags {
 }
 
 /// Returns the tag of the update in a request, or `None` if the request is not an update.
-pub(super) fn tag(request: &Request<Application>) -> Option<Tag> {
+pub(crate) fn tag(request: &Request<Application>) -> Option<Tag> {
     match request {
         Request::Update(op) | Request::Independent(op) => Some(op.tag),
         Request::Query(()) | Request::Tell { .. } => None,

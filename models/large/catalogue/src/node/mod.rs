@@ -40,6 +40,7 @@ mod replica_step;
 mod trials;
 
 pub use checked::{CheckedCall, Header};
+pub(crate) use client::tag;
 pub use client::{
     ClientAction, ClientEvent, Dependencies, ModelClient, ModelClientState, ObservedAnswer,
 };

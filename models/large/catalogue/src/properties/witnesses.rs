@@ -9,10 +9,10 @@ use super::{
 };
 use crate::{
     application::Tags,
-    node::{Dependencies, ModelReplicaState},
+    node::{Dependencies, ModelClientState, ModelReplicaState, tag},
     view::{Record, View},
 };
-use chinwag_proto::node::HeldReplies;
+use chinwag_proto::{node::HeldReplies, service::Request};
 
 /// A replica has applied an update.
 pub fn an_update_is_applied(view: &View<'_>) -> bool {
@@ -41,23 +41,36 @@ pub fn reads_own_write(view: &View<'_>) -> bool {
 /// A client that has seen something waits for another answer.
 pub fn reads_again(view: &View<'_>) -> bool {
     let shown = |cause: &Dependencies| cause.read != Tags::default();
-    view.clients.iter().any(|c| c.required.as_ref().is_some_and(shown))
+    view.clients.iter().any(|c| sent_query(c).is_some_and(shown))
 }
 
 /// A client waits for an answer that must contain an update which another client mentioned.
 pub fn reads_after_a_client_message(view: &View<'_>) -> bool {
     let told = |cause: &Dependencies| cause.told != Tags::default();
-    view.clients.iter().any(|c| c.required.as_ref().is_some_and(told))
+    view.clients.iter().any(|c| sent_query(c).is_some_and(told))
 }
 
-/// A client asked for an update after another of its own.
+/// A client has sent an update after another of its own.
 pub fn writes_twice(view: &View<'_>) -> bool {
-    view.clients.iter().any(|c| c.dependencies.iter().any(|cause| cause.own != Tags::default()))
+    view.clients.iter().any(|c| sent_updates(c).any(|cause| !cause.own.is_empty()))
 }
 
-/// A client asked for an update after it had read another.
+/// A client has sent an update after it had read another.
 pub fn writes_after_a_read(view: &View<'_>) -> bool {
-    view.clients.iter().any(|c| c.dependencies.iter().any(|cause| cause.read != Tags::default()))
+    view.clients.iter().any(|c| sent_updates(c).any(|cause| !cause.read.is_empty()))
+}
+
+/// Returns the dependencies of the updates that a client has sent. A script queues its next updates at once,
+/// so the ghost state also has those that still wait for an earlier reply.
+fn sent_updates(client: &ModelClientState) -> impl Iterator<Item = &Dependencies> {
+    let queued: Tags = client.state.outbox.iter().filter_map(tag).collect();
+    client.dependencies.iter().filter(move |cause| !queued.contains(cause.tag))
+}
+
+/// Returns the dependencies of the query that a client has sent, and whose answer it waits for.
+fn sent_query(client: &ModelClientState) -> Option<&Dependencies> {
+    let is_queued = client.state.outbox.contains(&Request::Query(()));
+    client.required.as_ref().filter(|_| !is_queued)
 }
 
 /// An answer contained an update.
