@@ -8,6 +8,9 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
+/// The steps in which a new leader of `bank-leader-change` ignores an accepted proposal.
+const TWO_LEADERS: [usize; 11] = [0, 0, 1, 1, 3, 0, 2, 2, 3, 1, 2];
+
 /// A running explorer process.
 pub struct Explorer {
     child: Child,
@@ -73,6 +76,12 @@ impl Explorer {
         assert_eq!(status, 200, "{body}");
         serde_json::from_str(&body).expect("the answer is JSON")
     }
+}
+
+/// Returns the location after the first `at` steps of [`TWO_LEADERS`].
+fn two_leaders(at: usize) -> Value {
+    let bug = "ignores accepted proposals";
+    json!({ "model": "bank-leader-change", "seeded_bug": bug, "path": TWO_LEADERS, "at": at })
 }
 
 #[test]
@@ -176,6 +185,15 @@ fn queued_update_is_not_seen_as_a_write() {
 
     assert_eq!(explorer.state(&json!({ "model": "bank-leader-change" }))["seen"], json!([]));
     assert!(found["messages"].to_string().contains("update fe0#1"), "{}", found["messages"]);
+}
+
+#[test]
+fn timestamps_have_one_form() {
+    let state = explorer(&[]).state(&two_leaders(TWO_LEADERS.len()));
+
+    let diagram = state["diagram"].to_string();
+    assert_eq!(state["parties"][0]["after"]["value_ts"], "[0,0;1]");
+    assert!(diagram.contains("[0,0] → [0,0;1]"), "{diagram}");
 }
 
 #[test]

@@ -110,8 +110,12 @@ fn compact(value: &Value) -> String {
     }
 }
 
-/// Returns whether a string, such as `rm1:2 fe0#3`, is unambiguous without quotes.
+/// Returns whether a string, such as `rm1:2 fe0#3` or `[2,0;1]`, is unambiguous without quotes.
 fn is_plain(text: &str) -> bool {
-    let plain = |c: char| c.is_alphanumeric() || " #:._+-[](),".contains(c);
-    text.starts_with(char::is_alphabetic) && text != "none" && text.chars().all(plain)
+    let plain = |c: char| c.is_alphanumeric() || " #:;._+-[](),".contains(c);
+    let is_timestamp =
+        text.strip_prefix('[').is_some_and(|rest| rest.starts_with(char::is_numeric));
+    (text.starts_with(char::is_alphabetic) || is_timestamp)
+        && text != "none"
+        && text.chars().all(plain)
 }

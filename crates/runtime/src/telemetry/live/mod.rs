@@ -7,7 +7,10 @@ use chinwag_proto::{
     causal::{ReplicaId, RequestId},
     membership::Membership,
 };
-use chinwag_service::dynamic::{erased::ErasedService, view::state_view};
+use chinwag_service::dynamic::{
+    erased::ErasedService,
+    view::{entries, state_view},
+};
 use serde_json::{Value, json};
 use std::{
     collections::BTreeMap,
@@ -105,7 +108,7 @@ pub(crate) fn live_view(
         json!({ "peer": peer, "lag": lag, "sent": sent, "received": received, "heard_ago_ms": heard })
     });
 
-    let mut view = state_view(state, ROWS_MAX, |_| Value::Null);
+    let mut view = state_view(state, ROWS_MAX, |_| Value::Null, entries);
     let rows = view["queries"].as_array_mut().into_iter().flatten();
     for (row, id) in rows.zip(state.causal.waiting.keys()) {
         row["held_ms"] = json!(held.get(id).map(ago));

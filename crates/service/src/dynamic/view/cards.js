@@ -104,13 +104,15 @@ export const same = (a, b) => JSON.stringify(a) === JSON.stringify(b);
 /** The mark of a change, with the previous value as its tooltip. */
 const dot = (was) => el('b', { class: 'mark', title: `was ${was}`, 'aria-label': `changed, was ${was}` }, '●');
 
-/** A timestamp; its changed entries are marked. `was` is undefined where there was none. */
+/** A timestamp, as text or entries. Changed entries are marked. `was` is undefined if there was none. */
 function timestamp(ts, was) {
+  const text = (one) => (Array.isArray(one) ? `[${one}]` : one);
   const changed = was !== undefined && !same(ts, was);
-  const entries = ts.map((count, place) =>
-    el('span', { class: changed && was[place] !== count ? 'entry changed' : 'entry' }, String(count)));
-  const parts = entries.flatMap((entry, place) => (place ? [',', entry] : [entry]));
-  return el('span', { class: 'ts' }, '[', ...parts, ']', changed ? dot(`[${was}]`) : null);
+  const [counts, old] = [ts, was ?? ts].map((one) => text(one).match(/\d+/g) ?? []);
+  const [open, ...after] = text(ts).split(/\d+/);
+  const parts = counts.flatMap((count, place) =>
+    [el('span', { class: old[place] === count ? 'entry' : 'entry changed' }, count), after[place]]);
+  return el('span', { class: 'ts' }, open, ...parts, changed ? dot(text(was)) : null);
 }
 
 /** A value in words, marked if it changed. */

@@ -36,14 +36,14 @@ fn describe_replica(local: &ModelReplicaState) -> Value {
         .timestamp_table
         .iter()
         .enumerate()
-        .map(|(i, ts)| (format!("rm{i}"), entries(ts)));
+        .map(|(i, ts)| (format!("rm{i}"), timestamp(ts)));
 
     let mut shown = json!({
         "value": replica.value().order.iter().map(|tag| name(*tag)).collect::<Vec<_>>(),
-        "value_ts": entries(replica.value_ts()),
-        "replica_ts": entries(replica.replica_ts()),
+        "value_ts": timestamp(replica.value_ts()),
+        "replica_ts": timestamp(replica.replica_ts()),
         "log": replica.log().map(|r| log_line(&r, replica.value_ts(), local)).collect::<Vec<_>>(),
-        "discarded": entries(replica.discarded()),
+        "discarded": timestamp(replica.discarded()),
         "executed": executed.collect::<Vec<_>>(),
         "table": rows.collect::<Map<_, _>>(),
         "waiting_queries": waiting.collect::<Vec<_>>(),
@@ -133,7 +133,7 @@ fn describe_client(local: &ModelClientState) -> Value {
         format!("{} #{number} after {:?}", describe_request(&request.request), request.prev)
     });
     let mut shown = json!({
-        "ts": entries(&state.ts),
+        "ts": timestamp(&state.ts),
         "in_flight": in_flight.collect::<Vec<_>>(),
         "outbox": state.outbox.iter().map(describe_request).collect::<Vec<_>>(),
         "script_line": local.script_position,
@@ -154,9 +154,9 @@ fn describe_client(local: &ModelClientState) -> Value {
     shown
 }
 
-/// Returns a vector timestamp as a JSON array of numbers.
-pub(super) fn entries(ts: &Timestamp) -> Value {
-    json!(ts.entries().map(|(_, count)| count).collect::<Vec<_>>())
+/// Returns a timestamp as the text that messages show too, such as `[2,0;1]`.
+pub(super) fn timestamp(ts: &Timestamp) -> Value {
+    json!(format!("{ts:?}"))
 }
 
 /// Describes each violation in the bit set that a node keeps as ghost state. Each text continues a sentence

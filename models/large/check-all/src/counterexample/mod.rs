@@ -67,7 +67,7 @@ pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_
         model: describe_model(&system.model, context.seeded_bug),
         claim: context.property.map_or_else(String::new, claim),
         repeats_from,
-        notation: notation(system.model.replicas),
+        notation: notation(&system.model),
         replay: context.replay.to_owned(),
         ..builder.run
     };
@@ -164,9 +164,9 @@ fn lane(name: String, local: &NodeState) -> Lane {
 }
 
 /// Returns the legend for the abbreviations in a run.
-fn notation(replicas: u16) -> String {
-    let counts: Vec<_> = (0..replicas).map(|rm| u16::from(rm == 0).to_string()).collect();
-    format!(
+fn notation(model: &Model) -> String {
+    let counts: Vec<_> = (0..model.replicas).map(|rm| u16::from(rm == 0).to_string()).collect();
+    let gossip = format!(
         "rm0 is a replica and fe0 a client. [{}] is a timestamp, with one entry for each replica. A \
          replica timestamp counts the records received from each replica, without gaps. Any other timestamp \
          stands for the updates whose timestamps it covers. \
@@ -174,6 +174,16 @@ fn notation(replicas: u16) -> String {
          replica has applied, in this order. Gossip shows the timestamp of its sender, and the number and \
          names of its records, such as +1 [rm0:1]; (asks) requests gossip in return.",
         counts.join(","),
+    );
+    if !model.service.has_ordered_updates() && model.changes.is_empty() {
+        return gossip;
+    }
+
+    format!(
+        "{gossip} ordered:1 is the record at position 1 of the total order, and a timestamp counts these \
+         positions after a semicolon. A view is one attempt of a replica to lead consensus, in which it \
+         numbers its proposals. A message that ends with ? asks a replica to join a view or to accept a \
+         proposal. A proposal has the leader's decision, such as Refused(10) for a withdrawal of 10."
     )
 }
 

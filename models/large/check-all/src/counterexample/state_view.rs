@@ -1,7 +1,7 @@
 //! Describes a node's state as structured JSON, which the explorer's page lays out in tables. In contrast,
 //! [`describe`] flattens it to lines of text for diagrams.
 
-use super::describe::{describe, entries};
+use super::describe::{describe, timestamp};
 use chinwag_model_catalogue::{
     application::{describe_request, name},
     node::{ModelClientState, ModelReplicaState, NodeState},
@@ -23,7 +23,7 @@ fn replica_view(local: &ModelReplicaState) -> Value {
     let state = &local.state;
     let value = local.state.durable.value();
     let mut shown =
-        view::state_view(state, usize::MAX, |record| json!(name(record.update.op.tag)), entries);
+        view::state_view(state, usize::MAX, |record| json!(name(record.update.op.tag)), timestamp);
     shown["value"] = json!(value.order.iter().map(|tag| name(*tag)).collect::<Vec<_>>());
     shown["shows"] = json!(value.value.show());
     shown
@@ -33,10 +33,10 @@ fn client_view(local: &ModelClientState) -> Value {
     let state = &local.state;
     let requests = state.in_flight.iter().map(|(number, request)| {
         let what = describe_request(&request.request);
-        json!({ "id": format!("#{number}"), "what": what, "prev": entries(&request.prev) })
+        json!({ "id": format!("#{number}"), "what": what, "prev": timestamp(&request.prev) })
     });
     json!({
-        "ts": entries(&state.ts),
+        "ts": timestamp(&state.ts),
         "requests": requests.collect::<Vec<_>>(),
         "outbox": state.outbox.iter().map(describe_request).collect::<Vec<_>>(),
         "answer": local.last_answer.as_ref().map(|seen| format!("{:?} at {:?}", seen.answer, seen.ts)),
