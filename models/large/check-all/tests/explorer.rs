@@ -197,6 +197,14 @@ fn timestamps_have_one_form() {
 }
 
 #[test]
+fn message_that_can_still_arrive_is_in_flight() {
+    let state = explorer(&[]).state(&two_leaders(1));
+
+    let diagram = state["diagram"].to_string();
+    assert!(diagram.contains("flight") && !diagram.contains("arrive"), "{diagram}");
+}
+
+#[test]
 fn explorer_ends_at_its_memory_limit() {
     assert_exit(&check(&["explore", "--port", "0", "--memory-limit", "1MiB"]), 3);
 }

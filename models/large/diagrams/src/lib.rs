@@ -24,6 +24,7 @@ pub use svg::svg;
 pub use text::{TextStyle, text};
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -54,6 +55,10 @@ pub struct Run {
     /// The steps, in their order. Step 1 of the pictures is the first one that is not a
     /// [`StepKind::Start`].
     pub steps: Vec<RunStep>,
+    /// The identifiers of the messages that are still in flight after the last step. Any other message that
+    /// no step receives has left the network.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub in_flight: BTreeSet<u64>,
     /// The steps from this index on repeat forever (the lasso of a liveness counterexample).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub repeats_from: Option<usize>,

@@ -18,6 +18,8 @@ pub struct MessagePath {
     /// The steps in which it was received or lost, in order. A duplicated message has several, and a message
     /// that is still in flight at the end has none.
     pub ends: Vec<usize>,
+    /// Whether it can still arrive after the last step.
+    pub is_in_flight: bool,
 }
 
 /// Returns all messages of the run in the order of sending. A message that was sent before the run is sorted
@@ -38,6 +40,7 @@ pub fn message_paths(run: &Run) -> Vec<MessagePath> {
                         sent_at: None,
                         to: Some(step.lane),
                         ends: vec![index],
+                        is_in_flight: false,
                     });
                 }
             }
@@ -51,6 +54,7 @@ pub fn message_paths(run: &Run) -> Vec<MessagePath> {
                 sent_at: Some(index),
                 to: sent.to.filter(|lane| *lane < run.lanes.len()),
                 ends: Vec::new(),
+                is_in_flight: run.in_flight.contains(&sent.id),
             });
         }
     }
@@ -76,7 +80,7 @@ impl MessagePath {
         }
     }
 
-    /// Describes what became of the message: "received at step 4", "lost at step 5" or "does not arrive".
+    /// Describes what became of the message, such as "received at step 4", "lost at step 5" or "in flight".
     pub fn describe_end(&self, run: &Run) -> String {
         let (lost, delivered): (Vec<_>, Vec<_>) =
             self.ends.iter().partition(|end| run.steps[**end].kind == StepKind::Loss);
@@ -90,6 +94,8 @@ impl MessagePath {
         let to = self.to.and_then(|to| run.lanes.get(to));
         if !events.is_empty() {
             events.join(", ")
+        } else if self.is_in_flight {
+            "in flight".to_owned()
         } else if to.is_some_and(|lane| lane.kind == LaneKind::Other) {
             "its fate is not recorded".to_owned()
         } else {

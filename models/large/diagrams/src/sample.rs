@@ -41,6 +41,7 @@ pub fn stale_read() -> Run {
         explain: explain.map(str::to_owned).to_vec(),
         steps: with_changes(&lanes, steps()),
         lanes,
+        in_flight: Default::default(),
         repeats_from: None,
         notation: "[1,0] is a timestamp: so many updates that rm0, rm1 recorded.".to_owned(),
         replay: "cargo run -p chinwag-check-all -- show stale-read".to_owned(),

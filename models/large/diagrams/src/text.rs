@@ -290,11 +290,13 @@ fn indent(lines: Vec<String>, style: Style) -> Vec<Vec<Span>> {
 fn legend(page: &mut Page, run: &Run) {
     let message_paths = crate::message_paths::message_paths(run);
     let any = |kind| run.steps.iter().any(|step| step.kind == kind);
+    let unreceived = || message_paths.iter().filter(|message_path| message_path.ends.is_empty());
     let entries = [
         (!message_paths.is_empty(), page.symbol("╰─▶ message on its way", "+-> message")),
         (any(StepKind::Loss), page.symbol("× lost", "x lost")),
+        (unreceived().any(|one| one.is_in_flight), page.symbol("▷ in flight", "> in flight")),
         (
-            message_paths.iter().any(|message_path| message_path.ends.is_empty()),
+            unreceived().any(|one| !one.is_in_flight),
             page.symbol("▷ does not arrive", "> does not arrive"),
         ),
         (any(StepKind::Fault), page.symbol("◆ fault", "# fault")),

@@ -69,7 +69,7 @@ pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_
         repeats_from,
         notation: notation(&system.model),
         replay: context.replay.to_owned(),
-        ..builder.run
+        ..builder.finish(trace.end())
     };
     add_verdict(system, trace, context, &first_run_step, &mut run);
     run

@@ -26,8 +26,8 @@ type MessageEnvelope = Envelope<Message<Application>>;
 pub(super) struct RunBuilder {
     /// The lanes and the steps so far.
     pub run: Run,
-    /// The identifier of the latest copy of each sent message.
-    ids: HashMap<MessageEnvelope, u64>,
+    /// The identifiers of the copies of each sent message, oldest first.
+    ids: HashMap<MessageEnvelope, Vec<u64>>,
     last_id: u64,
 }
 
@@ -68,6 +68,12 @@ impl RunBuilder {
         self.add_with_sends(described, sends);
     }
 
+    /// Returns the run, whose last state is `end`.
+    pub fn finish(self, end: &ModelState) -> Run {
+        let copies = end.in_flight.iter().filter_map(|envelope| self.ids.get(envelope));
+        Run { in_flight: copies.flatten().copied().collect(), ..self.run }
+    }
+
     fn add_losses<'a>(&mut self, lost: impl IntoIterator<Item = &'a MessageEnvelope>, fair: bool) {
         for envelope in lost {
             let step = RunStep {
@@ -86,14 +92,15 @@ impl RunBuilder {
         for (to, message) in sends {
             let id = self.new_id();
             step.sent.push(SentMessage { id, to: only_receiver(to), label: label(&message) });
-            self.ids.insert(MessageEnvelope { src: step.lane, to, message }, id);
+            self.ids.entry(MessageEnvelope { src: step.lane, to, message }).or_default().push(id);
         }
         self.run.steps.push(step);
     }
 
     /// Describes a message for the step that takes it from the network.
     fn receive(&mut self, envelope: &MessageEnvelope) -> MessageRef {
-        let id = self.ids.get(envelope).copied().unwrap_or_else(|| self.new_id());
+        let latest = self.ids.get(envelope).and_then(|ids| ids.last());
+        let id = latest.copied().unwrap_or_else(|| self.new_id());
         MessageRef { id, label: label(&envelope.message), from: Some(envelope.src) }
     }
 

@@ -176,6 +176,6 @@ fn describe_choice(system: &System, number: usize, choice: &Choice, names: &[Str
 
 /// Returns the sequence diagram without the text that the page shows beside it.
 fn diagram(run: Run) -> String {
-    let Run { lanes, steps, repeats_from, outcome, .. } = run;
-    render::svg(&Run { lanes, steps, repeats_from, outcome, ..Run::default() })
+    let Run { lanes, steps, in_flight, repeats_from, outcome, .. } = run;
+    render::svg(&Run { lanes, steps, in_flight, repeats_from, outcome, ..Run::default() })
 }
