@@ -205,6 +205,15 @@ fn message_that_can_still_arrive_is_in_flight() {
 }
 
 #[test]
+fn positions_have_the_numbers_of_the_diagram() {
+    let state = explorer(&[]).state(&two_leaders(TWO_LEADERS.len()));
+
+    // The diagram also counts two replies that arrive at once. The second follows the violation.
+    assert_eq!(state["verdict"], "violated at step 12");
+    assert_eq!([&state["numbers"][10], &state["numbers"][11]], [11, 13]);
+}
+
+#[test]
 fn explorer_ends_at_its_memory_limit() {
     assert_exit(&check(&["explore", "--port", "0", "--memory-limit", "1MiB"]), 3);
 }

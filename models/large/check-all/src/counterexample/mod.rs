@@ -51,15 +51,7 @@ pub struct RunContext<'a> {
 
 /// Converts a trace to a run that the renderers can draw.
 pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_>) -> Run {
-    let mut builder = RunBuilder::start(system, &trace.start);
-    // For each step of the trace, and for its end, the index of its first step in the run.
-    let mut first_run_step = Vec::new();
-    for step in &trace.steps {
-        first_run_step.push(builder.run.steps.len());
-        builder.add_step(system, step);
-    }
-    first_run_step.push(builder.run.steps.len());
-
+    let (steps, first_run_step) = describe_steps(system, trace);
     let repeats_from =
         if trace.is_endless { loop_start(trace).map(|index| first_run_step[index]) } else { None };
     let mut run = Run {
@@ -69,10 +61,33 @@ pub fn build_run(system: &System, trace: &Trace<System>, context: &RunContext<'_
         repeats_from,
         notation: notation(&system.model),
         replay: context.replay.to_owned(),
-        ..builder.finish(trace.end())
+        ..steps
     };
     add_verdict(system, trace, context, &first_run_step, &mut run);
     run
+}
+
+/// Returns the number that a diagram has reached at the start of a trace, and after each of its steps.
+/// A diagram leaves out ignored messages, and draws each lost one as a step of its own.
+pub fn step_numbers(system: &System, trace: &Trace<System>) -> Vec<usize> {
+    let (run, first_run_step) = describe_steps(system, trace);
+    first_run_step
+        .iter()
+        .map(|next| next.checked_sub(1).map_or(0, |last| run.step_number(last)))
+        .collect()
+}
+
+/// Returns a run without its texts. The list has the index at which each step of the trace begins in that
+/// run, and finally the run's length.
+fn describe_steps(system: &System, trace: &Trace<System>) -> (Run, Vec<usize>) {
+    let mut builder = RunBuilder::start(system, &trace.start);
+    let mut first_run_step = Vec::new();
+    for step in &trace.steps {
+        first_run_step.push(builder.run.steps.len());
+        builder.add_step(system, step);
+    }
+    first_run_step.push(builder.run.steps.len());
+    (builder.finish(trace.end()), first_run_step)
 }
 
 /// Adds the verdict and its explanation to `run`. `first_run_step` maps the steps of the trace to its steps.

@@ -9,10 +9,16 @@ use super::{
     path,
     view::{self, View},
 };
-use crate::{CliError, actions, cli::lookup, counterexample::Action, runner, show::Counterexample};
+use crate::{
+    CliError, actions,
+    cli::lookup,
+    counterexample::{self, Action},
+    runner,
+    show::Counterexample,
+};
 use chinwag_model_catalogue::{
     model_checker::{
-        self, Expectation, InternedModel, Options, PropertyInfo, SearchEnd, Target, Trace,
+        self, Expectation, InternedModel, Options, PropertyInfo, SearchEnd, Stage, Target, Trace,
     },
     system::System,
 };
@@ -219,26 +225,33 @@ fn replay_location(explored: &ExploredModel, location: &Location) -> Result<View
         .as_deref()
         .map(|property_name| lookup::property(tables.system(), property_name));
     let goal = goal.transpose()?;
-    let replayed = match &goal {
-        Some(goal) => model_checker::replay_to(tables, &whole.actions, Target::from_property(goal)),
+    // Only the end of a fair continuation is checked, so it says nothing about any other kind of property.
+    let replayed = match goal.filter(|goal| goal.expectation == Expectation::Finally) {
+        Some(goal) => {
+            model_checker::replay_to(tables, &whole.actions, Target::from_property(&goal))
+        }
         None => model_checker::replay(tables, &whole.actions),
     };
-    let trace = replayed.map_err(|error| CliError(error.to_string()))?;
+    let mut trace = replayed.map_err(|error| CliError(error.to_string()))?;
 
     let ends = path::position_ends(&trace);
-    let mut texts = whole.texts;
-    let fair = ends.iter().skip(texts.len()).map(|end| &trace.steps[end - 1].action);
-    texts
-        .extend(fair.map(|action| format!("fair: {}", actions::describe(tables.system(), action))));
+    let reached = counterexample::step_numbers(tables.system(), &trace);
+    let numbers = ends.iter().map(|end| reached[*end]).collect();
 
-    let at = location.at.unwrap_or(usize::MAX).min(ends.len());
-    let is_whole = at == ends.len();
+    let mut texts = whole.texts;
+    let fair =
+        trace.steps.iter().filter(|step| step.stage == Stage::Fair && path::begins_position(step));
+    texts.extend(
+        fair.map(|step| format!("fair: {}", actions::describe(tables.system(), &step.action))),
+    );
+
+    let length = ends.len() - 1;
+    let at = location.at.unwrap_or(usize::MAX).min(length);
+    let is_whole = at == length;
     let here = path::follow(model, &location.path[..at.min(location.path.len())])?;
-    let trace = if is_whole {
-        trace
-    } else {
-        truncate(trace, &ends, at, || model_checker::replay(tables, &here.actions))?
-    };
+    if !is_whole {
+        truncate(&mut trace, ends[at]);
+    }
 
     let all = lookup::properties(tables.system());
     let found = |p: &PropertyInfo| p.is_found_by(trace.verdict);
@@ -249,27 +262,14 @@ fn replay_location(explored: &ExploredModel, location: &Location) -> Result<View
     // A fair continuation is deterministic, so the user has no steps to choose from there.
     let choices =
         if at <= location.path.len() { path::choices(model, &here.state) } else { Vec::new() };
-    Ok(View { texts, at, length: ends.len(), choices, property, unmet, ends, trace })
+    Ok(View { texts, at, choices, property, unmet, ends, numbers, trace })
 }
 
-/// Truncates a trace to its first `at` positions. The verdict of the whole trace no longer applies, so it is
-/// replaced by that of `chosen`, which replays only the remaining steps.
-fn truncate(
-    mut trace: Trace<System>,
-    ends: &[usize],
-    at: usize,
-    chosen: impl FnOnce() -> Result<Trace<System>, model_checker::ReplayError>,
-) -> Result<Trace<System>, CliError> {
-    let chosen = chosen().map_err(|error| CliError(error.to_string()))?;
-    let steps = match at.checked_sub(1) {
-        Some(last) => ends[last],
-        None => chosen.steps.len(), // The eager deliveries at the start.
-    };
-
+/// Keeps the first `steps` steps of a trace, with the verdict that it had reached by then.
+fn truncate(trace: &mut Trace<System>, steps: usize) {
     trace.steps.truncate(steps);
-    trace.verdict = chosen.verdict;
+    trace.verdict = trace.steps.last().map_or(trace.start_verdict, |step| step.verdict);
     trace.is_endless = false;
-    Ok(trace)
 }
 
 fn locked<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {

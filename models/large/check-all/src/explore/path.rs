@@ -7,7 +7,7 @@
 
 use crate::{CliError, actions, counterexample::Action};
 use chinwag_model_catalogue::{
-    model_checker::{InternedAction, InternedModel, InternedState, Stage, Trace},
+    model_checker::{InternedAction, InternedModel, InternedState, PathStep, Stage, Trace},
     system::System,
 };
 use stateright::Model as _;
@@ -126,20 +126,19 @@ pub fn step_numbers(
 }
 
 /// Splits a trace into the positions that the explorer's web page moves through, and returns the exclusive
-/// end index of each. A position is one step together with the eager deliveries after it. The step is either
-/// chosen or *fair*, which means part of the trace's fault-free end.
+/// end index of each. A position is one step together with the eager deliveries after it, and the first is
+/// the start with its own. The step is either chosen or *fair*, which means part of the fault-free end.
 pub fn position_ends(trace: &Trace<System>) -> Vec<usize> {
-    let mut ends = Vec::new();
-    for (index, step) in trace.steps.iter().enumerate() {
-        match step.stage {
-            Stage::Eager => {}
-            // A message without receivers belongs to the previous step.
-            Stage::Fair if matches!(step.action, Action::Drop(_)) => {}
-            Stage::Chosen | Stage::Fair => ends.push(index + 1),
-        }
-        if let Some(last) = ends.last_mut() {
-            *last = index + 1;
-        }
+    let beginnings = (0..trace.steps.len()).filter(|index| begins_position(&trace.steps[*index]));
+    beginnings.chain([trace.steps.len()]).collect()
+}
+
+/// Returns whether a step begins a position, or else belongs to that of the previous step.
+pub fn begins_position(step: &PathStep<System>) -> bool {
+    match step.stage {
+        Stage::Chosen => true,
+        Stage::Eager => false,
+        // A fair step drops only a message that every receiver ignores.
+        Stage::Fair => !matches!(step.action, Action::Drop(_)),
     }
-    ends
 }

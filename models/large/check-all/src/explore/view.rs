@@ -25,10 +25,10 @@ pub struct View {
     pub trace: Trace<System>,
     /// For each position of the whole trace, the index after its last step.
     pub ends: Vec<usize>,
+    /// For each position, the number that its last step has in the diagram.
+    pub numbers: Vec<usize>,
     /// The position that is shown.
     pub at: usize,
-    /// The number of positions.
-    pub length: usize,
     /// The texts of all steps, including those after this position.
     pub texts: Vec<String>,
     /// The possible steps.
@@ -51,7 +51,8 @@ pub fn to_json(
     let context = RunContext { seeded_bug, property: view.property.as_ref(), replay: "" };
     let run = counterexample::build_run(system, trace, &context);
 
-    let last = last_position_start(view);
+    // The start shows no change, even if it has eager deliveries.
+    let last = view.ends[view.at.saturating_sub(1)];
     let after = trace.end();
     let before = trace.steps.get(last).map_or(after, |step| &step.before);
     let nodes = before.locals.iter().zip(&after.locals).enumerate();
@@ -70,7 +71,8 @@ pub fn to_json(
         "purpose": system.model.purpose,
         "assumption": seeded_bug.map(|seeded_bug| seeded_bug.assumption),
         "at": view.at,
-        "length": view.length,
+        "length": view.ends.len() - 1,
+        "numbers": view.numbers,
         "texts": view.texts,
         "last": describe_last_steps(system, trace, last),
         "parties": nodes.map(|(i, (was, is))| node_view(&names[i], was, is)).collect::<Vec<_>>(),
@@ -95,18 +97,6 @@ fn unmet_note(property: PropertyInfo) -> String {
         Expectation::Always | Expectation::Finally => "holds all along this path",
     };
     format!("The address says that the path leads to “{}”; but that {what}.", property.name)
-}
-
-/// The index of the first step of the trace that belongs to the last position.
-fn last_position_start(view: &View) -> usize {
-    match view.at {
-        0 => view.trace.steps.len(),
-        1 => {
-            let first = view.trace.steps.iter().position(|step| step.stage != Stage::Eager);
-            first.unwrap_or(view.trace.steps.len())
-        }
-        at => view.ends[at - 2],
-    }
 }
 
 /// Describes the last position, one step per line.

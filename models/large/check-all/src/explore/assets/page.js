@@ -114,7 +114,16 @@ function draw() {
   $('diagram').replaceChildren(document.importNode(picture, true));
   showLastStep();
   document.body.dataset.at = shown.at;
-  document.title = `${here.seeded_bug ?? here.model}, step ${shown.at} · chinwag explorer`;
+  document.title = `${here.seeded_bug ?? here.model}, ${stepsOf(shown.at)} · chinwag explorer`;
+}
+
+/** The number that the first step of a position has in the diagram. */
+const firstStep = (at) => (at === 0 ? 0 : Math.min(shown.numbers[at - 1] + 1, shown.numbers[at]));
+
+/** Names a position by its steps in the diagram. It has several if a reply arrives at once. */
+function stepsOf(at) {
+  const [first, last] = [firstStep(at), shown.numbers[at]];
+  return first === last ? `step ${last}` : `steps ${first}–${last}`;
 }
 
 /** Scrolls the diagram to the last event, which may be out of view. */
@@ -131,7 +140,7 @@ function drawHead() {
   const about = [`${shown.about}. Purpose: ${shown.purpose}.`];
   if (shown.assumption) about.push(el('br'), `The bug: “${here.seeded_bug}” — ${shown.assumption}.`);
   $('about').replaceChildren(...about);
-  $('position').textContent = `step ${shown.at} of ${shown.length}`;
+  $('position').textContent = `${stepsOf(shown.at)} of ${shown.numbers.at(-1)}`;
   for (const id of ['first', 'back']) $(id).disabled = shown.at === 0;
   for (const id of ['forward', 'last']) $(id).disabled = shown.at === shown.length;
 }
@@ -148,13 +157,11 @@ function drawNews() {
   if (shown.found) {
     const isBad = shown.violated.includes(shown.found);
     const others = shown.violated.filter((sentence) => sentence !== shown.found);
-    // The diagram also counts messages that a reduction delivers within a step.
-    const verdict = shown.verdict.replace(/at step \d+/, '$& of the diagram');
     const lines = others.length ? [...shown.explain, `Also violated: ${others.join('; ')}.`] : shown.explain;
     const head = `${isBad ? 'Violated' : 'Seen'}: ${shown.found}`;
     const sign = isBad ? '✗ ' : '✓ ';
     news.push(el('div', { class: isBad ? 'violated' : 'witnessed', role: 'alert' },
-      el('h2', {}, `${sign}${head}`), el('p', {}, verdict),
+      el('h2', {}, `${sign}${head}`), el('p', {}, shown.verdict),
       el('ul', {}, ...lines.map((line) => el('li', {}, line)))));
   }
   if (shown.note) news.push(el('p', { class: 'last' }, shown.note));
@@ -186,7 +193,7 @@ function drawSteps() {
 
 function drawPath() {
   const texts = ['start', ...shown.texts];
-  const items = texts.map((text, at) => el('li', { class: at === shown.at ? 'current' : '' },
+  const items = texts.map((text, at) => el('li', { class: at === shown.at ? 'current' : '', value: firstStep(at) },
     el('button', { class: 'plain', 'aria-current': at === shown.at ? 'step' : false, onclick: () => goTo(at) }, text)));
   $('path').replaceChildren(...items);
   const current = items[shown.at];
