@@ -214,6 +214,31 @@ fn positions_have_the_numbers_of_the_diagram() {
 }
 
 #[test]
+fn jump_finds_a_violation_of_liveness() {
+    let explorer = explorer(&[]);
+    let start = json!({ "model": "two-clients", "seeded_bug": "drops queries that must wait" });
+    let mut goal = start.clone();
+    goal["until"] = json!("every query is eventually answered");
+
+    // The second request shows that the first has not used up the fair continuations.
+    let jumps = [(); 2].map(|()| explorer.post("/api/nearest", &start));
+
+    let example = explorer.state(&explorer.post("/api/find", &goal)["place"]);
+    for jump in jumps {
+        let state = explorer.state(&jump["place"]);
+        assert_eq!([&state["found"], &state["length"]], [&goal["until"], &example["length"]]);
+    }
+}
+
+#[test]
+fn jump_finds_nothing_in_the_correct_protocol() {
+    let jump = explorer(&[]).post("/api/nearest", &json!({ "model": "monotonic-reads" }));
+
+    let note = "Nothing that can follow from here violates a property (all states were searched).";
+    assert_eq!(jump, json!({ "note": note }));
+}
+
+#[test]
 fn explorer_ends_at_its_memory_limit() {
     assert_exit(&check(&["explore", "--port", "0", "--memory-limit", "1MiB"]), 3);
 }

@@ -22,7 +22,7 @@ use chinwag_model_catalogue::{
     },
     system::System,
 };
-use chinwag_models::seeded_bugs::SeededBug;
+use chinwag_models::seeded_bugs::{Expected, SeededBug};
 use serde_json::{Value, json};
 use std::{
     collections::VecDeque,
@@ -148,14 +148,20 @@ impl Explorer {
     pub fn nearest(&self, location: &Location) -> Result<Value, CliError> {
         let explored = self.load_model(location)?;
         let path = path::follow(&explored.model, location.shown_path())?;
-        match nearest::find_violation(&explored.model, &path.state) {
-            Nearest::Found(steps) => {
+        let expected = match explored.seeded_bug.map(|seeded_bug| seeded_bug.expected) {
+            Some(Expected::Killed { by, .. }) => Some(by),
+            Some(Expected::Equivalent(_)) | None => None,
+        };
+
+        match nearest::find_violation(&explored.model, &path.state, expected) {
+            Nearest::Found { steps, liveness } => {
                 let actions = [path.actions, steps].concat();
-                Ok(json!({ "place": self.location_after(&explored, location, &actions, None)? }))
+                let place =
+                    self.location_after(&explored, location, &actions, liveness.as_ref())?;
+                Ok(json!({ "place": place }))
             }
             Nearest::None => Ok(json!({
-                "note": "Nothing that can follow from here violates a property (all states were \
-                     searched; liveness was not checked)."
+                "note": "Nothing that can follow from here violates a property (all states were searched)."
             })),
             Nearest::CutOff(states) => Ok(json!({
                 "note": format!("Nothing violated in the nearest {states} states from here.")

@@ -1,9 +1,9 @@
 //! Explores onwards from the state that the user is viewing, by breadth-first search or by a random walk.
 
 use super::path::{self, Path};
-use crate::counterexample::Action;
+use crate::{cli::lookup, counterexample::Action};
 use chinwag_model_catalogue::{
-    model_checker::{InternedModel, InternedState},
+    model_checker::{EvaluatedModel as _, Expectation, InternedModel, InternedState, PropertyInfo},
     system::System,
 };
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
@@ -21,25 +21,57 @@ const TIME_MAX: Duration = Duration::from_secs(20);
 /// The result of a search for the nearest violation.
 pub enum Nearest {
     /// A shortest sequence of steps that leads to a violation.
-    Found(Vec<Action>),
+    Found {
+        /// The steps.
+        steps: Vec<Action>,
+        /// The liveness property, if it is the fair continuation after these steps that violates one.
+        liveness: Option<PropertyInfo>,
+    },
     /// No state that can be reached from here violates anything.
     None,
     /// The search reached a bound after this number of states.
     CutOff(usize),
 }
 
-/// Searches breadth-first from `from` for a later state that violates a property.
-pub fn find_violation(model: &InternedModel<System>, from: &InternedState<System>) -> Nearest {
+/// Searches breadth-first from `from` for a violation.
+///
+/// A violation of liveness needs few steps of its own, but has a long fair continuation. So it is the result
+/// only if the search finds no other, or if it is that of the property `expected`.
+pub fn find_violation(
+    model: &InternedModel<System>,
+    from: &InternedState<System>,
+    expected: Option<&str>,
+) -> Nearest {
     let started = Instant::now();
     let mut visited = HashSet::from([from.fingerprint()]);
     // Each state with the index of its predecessor and the step between them.
     let mut found: Vec<(InternedState<System>, usize, Option<Action>)> =
         vec![(from.clone(), 0, None)];
 
+    let mut properties = lookup::properties(model.tables().system());
+    properties.retain(|property| property.expectation == Expectation::Finally);
+    properties.sort_by_key(|property| Some(property.name) != expected);
+    // A model reports the end of each fair continuation only once, so this search needs one of its own.
+    let fair = model.clone().with_properties(properties.clone());
+    let mut fallback = None;
+
     let mut index = 0;
     while index < found.len() {
         if found.len() > STATES_MAX || started.elapsed() > TIME_MAX {
-            return Nearest::CutOff(found.len());
+            return fallback.unwrap_or(Nearest::CutOff(found.len()));
+        }
+
+        let is_violated =
+            |p: &&PropertyInfo| fair.is_found(&found[index].0, /* is_witness */ false, p.bit);
+        if let Some(property) = properties.iter().find(is_violated) {
+            let nearest =
+                Nearest::Found { steps: path_to(&found, index), liveness: Some(*property) };
+            if Some(property.name) == expected {
+                return nearest;
+            }
+            fallback.get_or_insert(nearest);
+            // Each further continuation can be endless, so follow one only for the expected property.
+            properties.retain(|property| Some(property.name) == expected);
         }
 
         let mut moves = Vec::new();
@@ -55,19 +87,21 @@ pub fn find_violation(model: &InternedModel<System>, from: &InternedState<System
             let is_violation = model.check(&next).violated != 0;
             found.push((next, index, Some(action)));
             if is_violation {
-                return Nearest::Found(path_to_last(&found));
+                return Nearest::Found { steps: path_to(&found, found.len() - 1), liveness: None };
             }
         }
         index += 1;
     }
 
-    Nearest::None
+    fallback.unwrap_or(Nearest::None)
 }
 
-/// Follows the predecessors back from the last state in `found`, and returns the steps that lead to it.
-fn path_to_last(found: &[(InternedState<System>, usize, Option<Action>)]) -> Vec<Action> {
+/// Follows the predecessors back from the state at `index`, and returns the steps that lead to it.
+fn path_to(
+    found: &[(InternedState<System>, usize, Option<Action>)],
+    mut index: usize,
+) -> Vec<Action> {
     let mut steps = Vec::new();
-    let mut index = found.len() - 1;
     while let (_, before, Some(action)) = &found[index] {
         steps.push(action.clone());
         index = *before;
