@@ -12,6 +12,7 @@ from chromium import Chromium
 from explorer import Explorer, at, equal
 
 SINGLE_PASS = "#model=counter&bug=scans+blocked+updates+only+once&find=nothing+stays+blocked+once+its+dependencies+are+met"
+TWO_LEADERS = "#model=bank-leader-change&bug=ignores+accepted+proposals&path=0.0.1.1.3.0.2.2.3.1.2"
 
 
 def a_counterexample_is_opened_from_the_example_runs(page, explorer):
@@ -122,6 +123,31 @@ def a_fair_continuation_is_walked_through(page, explorer):
     assert "The faults have ended" in page.evaluate("document.getElementById('steps').innerText")
 
 
+def a_long_run_keeps_its_names_and_numbers(page, explorer):
+    page.open(explorer.base + TWO_LEADERS)
+    at(page, 11)
+    page.evaluate("scrollTo(0, document.body.scrollHeight)")
+    assert page.evaluate("document.getElementById('diagram').scrollTop") > 500
+    # A name is in view if it is the topmost element at its own place.
+    in_view = """[...document.querySelectorAll('#diagram text')].filter((text) => {
+        const { x, y, width, height } = text.getBoundingClientRect();
+        return /^(rm|fe)\\d$/.test(text.textContent) && document.elementFromPoint(x + width / 2, y + height / 2) === text;
+    }).map((text) => text.textContent).join()"""
+    equal(page.evaluate(in_view), "rm0,rm1,fe0,fe1")
+    equal(page.evaluate("document.getElementById('position').textContent"), "steps 12–13 of 13")
+    equal(page.evaluate("document.querySelector('.violated p').textContent"), "violated at step 12")
+    equal(page.evaluate("document.querySelector('#path .current').value"), 12)
+
+
+def consensus_is_shown_as_the_help_explains(page, explorer):
+    page.open(explorer.base + TWO_LEADERS)
+    at(page, 11)
+    equal(page.evaluate("document.querySelector('[data-party=rm0] .ts').textContent"), "[0,0;1]●")
+    explained = page.evaluate("[...document.querySelectorAll('#help code')].map((code) => code.textContent)")
+    for notation in ["ordered:1", "[2,0;1]", "view 1 of rm0", "?", "a(Refused(10))"]:
+        assert notation in explained, (notation, explained)
+
+
 def files_are_saved(explorer):
     found = explorer.post("/api/find", {"model": "sent-twice", "seeded_bug": "applies duplicates",
                                         "until": "an update is applied at most once"})
@@ -204,7 +230,8 @@ def main():
         page.look(1280, 960)
         for test in [a_counterexample_is_opened_from_the_example_runs, what_each_step_changes_is_marked,
                      a_reload_and_a_sent_link_show_the_same, steps_are_grouped_searched_and_taken,
-                     the_keyboard_is_documented_and_works, a_fair_continuation_is_walked_through]:
+                     the_keyboard_is_documented_and_works, a_fair_continuation_is_walked_through,
+                     a_long_run_keeps_its_names_and_numbers, consensus_is_shown_as_the_help_explains]:
             test(page, explorer)
             print("ok", test.__name__.replace("_", " "), flush=True)
         files_are_saved(explorer)

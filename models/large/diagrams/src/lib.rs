@@ -20,7 +20,7 @@ mod sample;
 mod tests;
 
 pub use diff::diff;
-pub use svg::svg;
+pub use svg::{SvgParts, svg, svg_parts};
 pub use text::{TextStyle, text};
 
 use std::{

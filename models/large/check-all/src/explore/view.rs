@@ -6,7 +6,7 @@
 
 use super::path::Choice;
 use crate::counterexample::{self, Action, RunContext};
-use chinwag_diagrams::{self as render, Run};
+use chinwag_diagrams as render;
 use chinwag_model_catalogue::{
     application::Application,
     model_checker::{
@@ -86,7 +86,7 @@ pub fn to_json(
         "explain": run.explain,
         "seen": property_names(seen),
         "endless": trace.is_endless,
-        "diagram": diagram(run),
+        "diagram": render::svg_parts(&run),
     })
 }
 
@@ -162,10 +162,4 @@ fn describe_choice(system: &System, number: usize, choice: &Choice, names: &[Str
         Action::LoseAll => ("loss".to_owned(), 0),
     };
     json!({ "number": number, "text": choice.text, "kind": kind, "party": names[actor] })
-}
-
-/// Returns the sequence diagram without the text that the page shows beside it.
-fn diagram(run: Run) -> String {
-    let Run { lanes, steps, in_flight, repeats_from, outcome, .. } = run;
-    render::svg(&Run { lanes, steps, in_flight, repeats_from, outcome, ..Run::default() })
 }

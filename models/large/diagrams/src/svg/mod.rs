@@ -18,11 +18,24 @@ use elements::{
     VIOLATION, VIOLATION_BACKGROUND, escape, label, mono, rect,
 };
 use layout::{ACTION_SIZE, BADGE, Layout, LineKind, MARGIN, NOTE_SIZE, PAD, PART_BAND, StepBox};
+use serde::Serialize;
 
 use crate::{
     LaneKind, Run, RunOutcome, RunStep, StepKind,
     width::{one_line, shorten, width, wrap},
 };
+
+/// The height of the strip with the participants' names, in pixels.
+const NAMES_HEIGHT: f64 = 48.0;
+
+/// A diagram in two pictures of the same width, so that a page can keep the names in view while it scrolls.
+#[derive(Clone, Debug, Serialize)]
+pub struct SvgParts {
+    /// The names of the participants.
+    pub names: String,
+    /// The steps and the messages, which belong directly below the names.
+    pub steps: String,
+}
 
 /// Renders a run as a self-contained SVG file that is at least 860 pixels wide.
 pub fn svg(run: &Run) -> String {
@@ -32,27 +45,60 @@ pub fn svg(run: &Run) -> String {
     let layout = Layout::new(run, below_preamble + 50.0);
 
     part_backgrounds(&mut body, run, &layout);
-    lifelines(&mut body, run, &layout);
-    // Draw the lines first, so that a box stays readable where an arrow crosses it.
-    for arrow in &layout.arrows {
-        arrows::draw_line(&mut body, arrow);
+    for lane in 0..run.lanes.len() {
+        lifeline(&mut body, &layout, lane);
+        lane_name(&mut body, run, &layout, lane);
     }
-    for (index, (placed, step)) in layout.boxes.iter().zip(&run.steps).enumerate() {
-        step_box(&mut body, run, &layout, index, placed, step);
-    }
-    for arrow in &layout.arrows {
-        arrows::draw_head_and_label(&mut body, arrow);
-    }
+    steps(&mut body, run, &layout);
     let height = footer(&mut body, run, &layout);
 
+    picture(&run.title, &format!("{} {}", run.claim, run.verdict), (width, height), &body)
+}
+
+/// Renders the diagram of a run without the texts around it.
+pub fn svg_parts(run: &Run) -> SvgParts {
+    let mut names = String::new();
+    let strip = Layout::new(&Run { lanes: run.lanes.clone(), ..Run::default() }, NAMES_HEIGHT);
+    let mut body = String::new();
+    let layout = Layout::new(run, 0.0);
+
+    part_backgrounds(&mut body, run, &layout);
+    for lane in 0..run.lanes.len() {
+        lane_name(&mut names, run, &strip, lane);
+        lifeline(&mut body, &layout, lane);
+    }
+    steps(&mut body, run, &layout);
+
+    SvgParts {
+        names: picture("", "The participants", (layout.width, NAMES_HEIGHT), &names),
+        steps: picture("", &run.verdict, (layout.width, layout.bottom), &body),
+    }
+}
+
+/// Wraps SVG elements in a picture with a white background.
+fn picture(title: &str, description: &str, (width, height): (f64, f64), body: &str) -> String {
     format!(
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {width:.0} {height:.0}\" \
          width=\"{width:.0}\" height=\"{height:.0}\" role=\"img\" font-family=\"{SANS}\">\n\
          <title>{}</title>\n<desc>{}</desc>\n\
          <rect width=\"100%\" height=\"100%\" fill=\"#ffffff\"/>\n{body}</svg>\n",
-        escape(&run.title),
-        escape(&format!("{} {}", run.claim, run.verdict)),
+        escape(title),
+        escape(description),
     )
+}
+
+/// Draws the boxes of the steps, and the arrows between them.
+fn steps(out: &mut String, run: &Run, layout: &Layout) {
+    // Draw the lines first, so that a box stays readable where an arrow crosses it.
+    for arrow in &layout.arrows {
+        arrows::draw_line(out, arrow);
+    }
+    for (index, (placed, step)) in layout.boxes.iter().zip(&run.steps).enumerate() {
+        step_box(out, run, layout, index, placed, step);
+    }
+    for arrow in &layout.arrows {
+        arrows::draw_head_and_label(out, arrow);
+    }
 }
 
 /// Draws the title, claim, model, verdict and explanation. Returns the y coordinate below them.
@@ -101,27 +147,29 @@ fn preamble(out: &mut String, run: &Run, page_width: f64) -> f64 {
     y
 }
 
-/// Draws each lifeline under its name, which has a square box for a replica and a rounded one for a client.
-fn lifelines(out: &mut String, run: &Run, layout: &Layout) {
-    for (index, lane) in run.lanes.iter().enumerate() {
-        let x = layout.x(index);
-        let y = layout.top;
-        let _ = writeln!(
-            out,
-            "<line x1=\"{x:.1}\" y1=\"{y:.1}\" x2=\"{x:.1}\" y2=\"{:.1}\" stroke=\"{LIFELINE}\" \
-             stroke-width=\"2\"/>",
-            layout.bottom
-        );
+fn lifeline(out: &mut String, layout: &Layout, lane: usize) {
+    let x = layout.x(lane);
+    let _ = writeln!(
+        out,
+        "<line x1=\"{x:.1}\" y1=\"{:.1}\" x2=\"{x:.1}\" y2=\"{:.1}\" stroke=\"{LIFELINE}\" \
+         stroke-width=\"2\"/>",
+        layout.top, layout.bottom
+    );
+}
 
-        let (colour, radius, kind) = lane_style(lane.kind);
-        let box_width = layout.box_width.min(150.0);
-        rect(out, (x - box_width / 2.0, y - 40.0, box_width, 40.0), radius, colour, "");
-        let name = shorten(&one_line(&lane.name), (box_width / 10.0) as usize);
-        let attributes = "fill=\"#ffffff\" font-weight=\"700\" text-anchor=\"middle\"";
-        label(out, (x, y - 21.0), 15.0, attributes, &name);
-        let attributes = "fill=\"#ffffff\" text-anchor=\"middle\"";
-        label(out, (x, y - 7.0), 10.0, attributes, kind);
-    }
+/// Draws the name above a lifeline, in a square box for a replica and in a rounded one for a client.
+fn lane_name(out: &mut String, run: &Run, layout: &Layout, lane: usize) {
+    let x = layout.x(lane);
+    let y = layout.top;
+    let (colour, radius, kind) = lane_style(run.lanes[lane].kind);
+    let box_width = layout.box_width.min(150.0);
+    rect(out, (x - box_width / 2.0, y - 40.0, box_width, 40.0), radius, colour, "");
+
+    let name = shorten(&one_line(&run.lanes[lane].name), (box_width / 10.0) as usize);
+    let attributes = "fill=\"#ffffff\" font-weight=\"700\" text-anchor=\"middle\"";
+    label(out, (x, y - 21.0), 15.0, attributes, &name);
+    let attributes = "fill=\"#ffffff\" text-anchor=\"middle\"";
+    label(out, (x, y - 7.0), 10.0, attributes, kind);
 }
 
 /// Returns the colour, corner radius and caption for a kind of lane.

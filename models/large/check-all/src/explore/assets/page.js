@@ -110,11 +110,16 @@ function draw() {
   $('messages').replaceChildren(...messages.map(message));
   drawSteps();
   drawPath();
-  const picture = new DOMParser().parseFromString(shown.diagram, 'image/svg+xml').documentElement;
-  $('diagram').replaceChildren(document.importNode(picture, true));
+  const names = picture(shown.diagram.names);
+  names.classList.add('names');
+  $('diagram').replaceChildren(names, picture(shown.diagram.steps));
   showLastStep();
   document.body.dataset.at = shown.at;
   document.title = `${here.seeded_bug ?? here.model}, ${stepsOf(shown.at)} · chinwag explorer`;
+}
+
+function picture(svg) {
+  return document.importNode(new DOMParser().parseFromString(svg, 'image/svg+xml').documentElement, true);
 }
 
 /** The number that the first step of a position has in the diagram. */
