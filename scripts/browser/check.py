@@ -131,7 +131,8 @@ def a_long_run_keeps_its_names_and_numbers(page, explorer):
     # A name is in view if it is the topmost element at its own place.
     in_view = """[...document.querySelectorAll('#diagram text')].filter((text) => {
         const { x, y, width, height } = text.getBoundingClientRect();
-        return /^(rm|fe)\\d$/.test(text.textContent) && document.elementFromPoint(x + width / 2, y + height / 2) === text;
+        return /^(rm|fe)\\d$/.test(text.textContent)
+            && document.elementFromPoint(x + width / 2, y + height / 2) === text;
     }).map((text) => text.textContent).join()"""
     equal(page.evaluate(in_view), "rm0,rm1,fe0,fe1")
     equal(page.evaluate("document.getElementById('position').textContent"), "steps 12–13 of 13")

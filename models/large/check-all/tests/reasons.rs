@@ -24,7 +24,10 @@ fn reason_names_the_chosen_and_the_later_proposal() {
 #[test]
 fn bugs_of_some_models_have_concrete_reasons() {
     let models = ["interest-retry", "lease-competing", "lease-crash", "monotonic-reads", "expiry"];
-    let is_selected = |bug: &&SeededBug| matches!(bug.expected, Expected::Killed { model, .. } if models.contains(&model));
+    let is_selected = |bug: &&SeededBug| match bug.expected {
+        Expected::Killed { model, .. } => models.contains(&model),
+        Expected::Equivalent(_) => false,
+    };
 
     assert_concrete_reasons(SEEDED_BUGS.iter().filter(is_selected));
 }

@@ -198,7 +198,8 @@ function drawSteps() {
 
 function drawPath() {
   const texts = ['start', ...shown.texts];
-  const items = texts.map((text, at) => el('li', { class: at === shown.at ? 'current' : '', value: firstStep(at) },
+  const items = texts.map((text, at) => el('li',
+    { class: at === shown.at ? 'current' : '', value: firstStep(at) },
     el('button', { class: 'plain', 'aria-current': at === shown.at ? 'step' : false, onclick: () => goTo(at) }, text)));
   $('path').replaceChildren(...items);
   const current = items[shown.at];
