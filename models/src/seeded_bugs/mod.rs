@@ -327,7 +327,7 @@ pub const BUGS: &[Bug] = bugs! {
         {} on Replica(ReplicaBug::AnswersAfterLoss) => killed("remove", "read your writes");
     "forgets the barrier of a lost member", "all members have raised theirs",
         { membership.barrier_awaits_lost: |_| false } => killed("remove-immediate", "an immediate update has one place among all updates");
-    "compares ballots of earlier epochs", "an accepted proposal stays",
+    "compares proposals of earlier epochs", "an accepted proposal stays",
         { membership.has_forgotten: |made, kept| made.view > kept.view || made.ballot > kept.ballot || made.barrier > kept.barrier } => killed("leave", "a replica stops if a peer knows that it has lost state");
     "forgets the barrier of a member that left", "the leader asks all members",
         { membership.inherits_barrier: |_, _| false } => killed("leave-immediate", "every reconfiguration is finished");
@@ -464,7 +464,7 @@ pub const BUGS: &[Bug] = bugs! {
 
     // ---- ordered updates ----
     "completes only recorded proposals", "an unrecorded proposal is not chosen",
-        { ordered.is_open: |last, ordered| last < ordered } => killed("bank-competing", "higher ballots keep a chosen proposal");
+        { ordered.is_open: |last, ordered| last < ordered } => killed("bank-competing", "later proposals keep what was chosen");
     "loses its view in a crash", "the view follows from the accepted proposal",
         {} on DriverBug::SkipsViews => killed("bank-leader-restart", "a leader and its acceptors agree on their votes");
     "ignores accepted proposals", "a new leader starts with its own log",
@@ -502,7 +502,7 @@ pub const BUGS: &[Bug] = bugs! {
     "votes only for leaders of later views", "a proposal must be newer than the promise",
         { ordered.may_accept: |ballot, view, _| ballot.view > view } => killed("bank-3-replicas", "consensus takes each step that is due");
     "always leads the first round", "the leader's number makes a view unique",
-        { ordered.next_round: |view, _| view.round.max(1) } => killed("bank-leader-restart", "a ballot belongs to one proposal");
+        { ordered.next_round: |view, _| view.round.max(1) } => killed("bank-leader-restart", "each proposal of a view has its own number");
     "never replaces a leader", "a leader will answer in the end",
         {} on Drops(EffectKind::ConsensusTimer) => killed("bank-outage", "a quorum makes progress while a minority stays down");
 

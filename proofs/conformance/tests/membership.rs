@@ -124,7 +124,7 @@ const EXCLUDED: [(&str, &[&str]); 5] = [
         "the host decides when to shut down, to start, to reply and to answer a poll",
         &[
             "ends as soon as it has left",
-            "compares ballots of earlier epochs",
+            "compares proposals of earlier epochs",
             "counts the copy of a leaving member",
             "tells a read replica only of new records",
         ],

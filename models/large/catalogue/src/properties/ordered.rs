@@ -150,7 +150,7 @@ pub fn differ_by_restore(a: &ModelReplicaState, b: &ModelReplicaState) -> bool {
 }
 
 /// Two proposals with the same number in the same view have the same updates, so a vote is unambiguous.
-/// See `docs/reference/properties.md#a-ballot-belongs-to-one-proposal`.
+/// See `docs/reference/properties.md#each-proposal-of-a-view-has-its-own-number`.
 pub fn ballots_are_unique(view: &View<'_>) -> Verdict {
     if !view.constants.step_properties {
         return Ok(());
@@ -247,7 +247,7 @@ fn agree_on_votes(
 /// A later proposal than a chosen one has the same updates, or begins at a later position. It contains no
 /// request that already has an earlier position, and a replica recognises a duplicate of each ordered update
 /// that it holds.
-/// See `docs/reference/properties.md#higher-ballots-keep-a-chosen-proposal`.
+/// See `docs/reference/properties.md#later-proposals-keep-what-was-chosen`.
 pub fn chosen_proposals_are_kept(view: &View<'_>) -> Verdict {
     if !view.constants.step_properties {
         return Ok(());

@@ -58,7 +58,7 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
         &[
             "an acceptor keeps its promises",
             "a quorum has accepted each recorded position",
-            "a ballot belongs to one proposal",
+            "each proposal of a view has its own number",
             "a leader and its acceptors agree on their votes",
         ],
     ),
@@ -66,7 +66,7 @@ pub const PREMISES: &[(Premise, &[&str])] = &[
         Premise::Witness("a new leader completes the proposal of another one"),
         &[
             "a new leader completes the newest proposal of a quorum",
-            "higher ballots keep a chosen proposal",
+            "later proposals keep what was chosen",
         ],
     ),
     (
