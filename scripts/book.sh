@@ -17,7 +17,7 @@ pages=()
 for argument; do
   [[ $argument == --* ]] || pages+=("$argument")
 done
-for selection in '--workspace --examples' '--example five_phases'; do
+for selection in '--workspace --examples' '--example five_phases' '--example add_wins'; do
   if grep -rqE "cargo (build|run) $selection" "${pages[@]:-docs}"; then
     # shellcheck disable=SC2086
     cargo build --locked --quiet $selection

@@ -114,7 +114,8 @@ def samples() -> None:
 
 
 def rust() -> None:
-    released_rust.check(SOURCES, released_rust.Libraries(ROOT, TARGET, SELECTION))
+    # The examples of `check` need its library.
+    released_rust.check(SOURCES, released_rust.Libraries(ROOT, TARGET, ["--bin=check"], SELECTION))
 
 
 def calls() -> None:

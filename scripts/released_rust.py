@@ -16,12 +16,12 @@ ITEMS = "released-items.txt"
 class Libraries:
     """The compiled crates of a workspace. The compiler can use them directly, so nothing is built twice."""
 
-    def __init__(self, root: Path, target: Path, selection: list[str]) -> None:
+    def __init__(self, root: Path, target: Path, *selections: list[str]) -> None:
+        """If two selections compile a crate with different features, the later one counts."""
         self.root = root
 
-        build = self._cargo(
-            "build", "--target-dir", str(target), "--message-format=json-render-diagnostics", *selection
-        )
+        command = ["build", "--target-dir", str(target), "--message-format=json-render-diagnostics"]
+        build = "".join(self._cargo(*command, *selection) for selection in selections)
         self._files = {
             message["package_id"]: file
             for message in map(json.loads, build.splitlines())

@@ -4,46 +4,11 @@
 //! stateright's checker or explorer, or run one over UDP with `stateright::actor::spawn`. The program `check`
 //! in `models/` does all three.
 //!
-//! The following program checks a small model. To start one of your own, copy it into a new file in
-//! `models/check/examples/`. If you call the file my_model.rs, `cargo run --example my_model` runs it.
+//! `models/check/examples/add_wins.rs` does the same for a service of your own, and is the file to copy. A program
+//! that depends on the crate `chinwag` finds this module as `chinwag::testing::actor`.
 //!
-//! ```
-//! //! Checks that a client reads its own write.
-//!
-//! use chinwag_models::Transcript;
-//! use chinwag_proto::actor::{GossipActor, Line};
-//! use chinwag_proto::service::Request;
-//! use stateright::actor::{ActorModel, LossyNetwork, Network};
-//! use stateright::{Checker, Expectation, Model};
-//!
-//! fn main() {
-//!     // The service `Transcript` is a list. A client appends 7 and then reads, at any of two replicas.
-//!     let requests = [Request::Update(7), Request::Query(())];
-//!     let script = requests.map(|request| Line::Send { request, to: None });
-//!     let model = ActorModel::new((), ())
-//!         .actors(GossipActor::<Transcript>::cluster(2, vec![script.to_vec()]))
-//!         .init_network(Network::new_unordered_nonduplicating([]))
-//!         .lossy_network(LossyNetwork::Yes)
-//!         // Timers resend messages forever, so the search needs a bound. Runs beyond it are not checked.
-//!         .within_boundary(|_, state| state.network.len() <= 1)
-//!         .property(Expectation::Always, "a client reads its own write", |_, state| {
-//!             state.actor_states[2].answers().iter().all(|answer| answer == &[7])
-//!         })
-//!         .property(Expectation::Sometimes, "the client is answered", |_, state| {
-//!             !state.actor_states[2].answers().is_empty()
-//!         });
-//!
-//!     let checker = model.checker().spawn_bfs().join();
-//!     checker.assert_properties();
-//!     println!("Checked {} states.", checker.unique_state_count());
-//! }
-//! ```
-//!
-//! If your program depends on the crate `chinwag`, import `actor` and `Request` from `chinwag::testing`
-//! instead, and replace `Transcript` by your own service.
-//!
-//! A spawned actor is for experiments. It sends each message as one unencrypted datagram, and stateright
-//! writes its file without a sync. Use `chinwag serve` or `Server` for real data.
+//! A spawned actor is for experiments, because it sends each message as one unencrypted datagram. Use
+//! `chinwag serve` or `Server` for real data.
 
 use crate::{
     Destination, Effects, Event, Message, Sender, Timer,
@@ -77,6 +42,8 @@ pub struct GossipActor<S: Service> {
     pub fragment_records: usize,
     /// Whether a replica saves its data in stateright's storage, from which it recovers after a crash.
     pub uses_storage: bool,
+    /// The [read-only](ReplicaNode::is_read_only) replicas, which [`Routing::Any`] never tries for an update.
+    pub read_only: Vec<ReplicaId>,
 }
 
 /// The constants of a [`GossipActor`].
@@ -113,6 +80,10 @@ pub enum Line<S: Service> {
     },
     /// Waits for a message from another client.
     Listen,
+    /// Waits for all responses, and then starts the front end again, with the next incarnation. As in a new
+    /// process, only the timestamp remains, and the requests are numbered from zero. A message of another
+    /// client that arrives before the restart is lost for a later [`Line::Listen`].
+    Restart,
 }
 
 /// The variables of a [`GossipActor`].
@@ -136,6 +107,21 @@ pub struct ClientState<S: Service> {
     pub answers: Vec<S::Answer>,
     /// The index of the first line of its script that it has not begun.
     pub next_line: usize,
+    /// How often it has [restarted](Line::Restart), which adds to the incarnation of its front end.
+    pub restarts: u32,
+}
+
+impl<S: Service> ClientState<S> {
+    /// Returns whether the client has reached a [`Line::Restart`], but still waits for earlier responses.
+    fn awaits_restart(&self, script: &[Line<S>]) -> bool {
+        let reached = script[..self.next_line].iter().filter(|line| matches!(line, Line::Restart));
+        reached.count() > self.restarts as usize
+    }
+
+    /// Returns the constants of the front end, with its present incarnation.
+    fn incarnation_of(&self, first: &FrontEnd) -> FrontEnd {
+        FrontEnd { incarnation: first.incarnation + u128::from(self.restarts), ..first.clone() }
+    }
 }
 
 impl<S: Hashable> GossipActor<S> {
@@ -160,6 +146,7 @@ impl<S: Hashable> GossipActor<S> {
             steps: Arc::new(Handlers),
             fragment_records: FRAGMENT_RECORDS,
             uses_storage: true,
+            read_only: Vec::new(),
         });
         actors.collect()
     }
@@ -220,6 +207,7 @@ impl<S: Hashable> GossipActor<S> {
         let Role::Client { front_end, script, .. } = &self.role else {
             unreachable!("this is a client")
         };
+        let front_end = &client.incarnation_of(front_end);
         let state = &mut client.front_end;
         let first_unsent = state.next;
         let is_retry = matches!(input, Input::Timer(_));
@@ -229,7 +217,7 @@ impl<S: Hashable> GossipActor<S> {
         // One step can send several new requests, and the script can name a replica for each of them.
         let new_requests = if is_retry { 0..0 } else { first_unsent..state.next };
         for number in new_requests {
-            if let Some(replica) = first_choice(script, number) {
+            if let Some(replica) = first_choice(script, client.restarts, number) {
                 state.contact = replica;
                 redirect(&mut fx, number, replica, front_end.membership);
             }
@@ -241,13 +229,16 @@ impl<S: Hashable> GossipActor<S> {
         for event in events {
             if let Event::Answered { answer, .. } = event {
                 client.answers.push(answer);
-            } else if let Event::Told { .. } = event {
+            } else if let Event::Told { .. } = event
+                && !client.awaits_restart(script)
+            {
                 self.continue_script(script, client, o);
             }
         }
+        self.restart_if_due(client, o);
     }
 
-    /// Passes requests to the front end, until the script ends or waits for another client.
+    /// Passes requests to the front end, until the script ends, or waits for another client or a restart.
     fn continue_script(&self, script: &[Line<S>], client: &mut ClientState<S>, o: &mut Out<Self>) {
         for line in &script[client.next_line..] {
             client.next_line += 1;
@@ -256,8 +247,25 @@ impl<S: Hashable> GossipActor<S> {
                     self.step_client(client, Input::Request(request.clone()), o);
                 }
                 Line::Listen => return,
+                Line::Restart => return self.restart_if_due(client, o),
             }
         }
+    }
+
+    /// Restarts a client whose script asks for that, once it has all responses.
+    fn restart_if_due(&self, client: &mut ClientState<S>, o: &mut Out<Self>) {
+        let Role::Client { front_end, script, .. } = &self.role else {
+            unreachable!("this is a client")
+        };
+        let state = &client.front_end;
+        let is_idle = state.in_flight.is_empty() && state.outbox.is_empty();
+        if !is_idle || !client.awaits_restart(script) {
+            return;
+        }
+
+        client.restarts += 1;
+        client.front_end = client.incarnation_of(front_end).start(state.ts.clone());
+        self.continue_script(script, client, o);
     }
 
     /// Translates the messages and timers of a step into stateright's commands.
@@ -272,8 +280,12 @@ impl<S: Hashable> GossipActor<S> {
                     // Stateright keeps one pending choice per key, so each copy of each message needs its
                     // own.
                     let key = format!("{message:?}, message {position} of its step");
-                    let choices =
-                        (0..self.replica_count()).map(|index| (index, Sortable(message.clone())));
+                    let mut indexes = Vec::from_iter(0..self.replica_count());
+                    if to == Destination::AnyMember {
+                        indexes.retain(|&index| !self.read_only.contains(&ReplicaId(index as u16)));
+                    }
+
+                    let choices = indexes.iter().map(|&index| (index, Sortable(message.clone())));
                     o.choose_random(key, choices.collect());
                 }
             }
@@ -300,10 +312,11 @@ impl<S: Hashable> GossipActor<S> {
     }
 }
 
-/// Returns the replica that a script names for the request with this number.
-fn first_choice<S: Service>(script: &[Line<S>], number: u64) -> Option<ReplicaId> {
-    let mut numbered = script.iter().filter_map(|line| match line {
-        Line::Listen | Line::Send { request: Request::Tell { .. }, .. } => None,
+/// Returns the replica that a script names for the request with this number, after so many restarts.
+fn first_choice<S: Service>(script: &[Line<S>], restarts: u32, number: u64) -> Option<ReplicaId> {
+    let lines = script.split(|line| matches!(line, Line::Restart)).nth(restarts as usize)?;
+    let mut numbered = lines.iter().filter_map(|line| match line {
+        Line::Listen | Line::Restart | Line::Send { request: Request::Tell { .. }, .. } => None,
         Line::Send { to, .. } => Some(*to),
     });
     numbered.nth(number as usize)?
@@ -344,7 +357,8 @@ impl<S: Hashable> Actor for GossipActor<S> {
             }
             Role::Client { front_end, seen, script } => {
                 let front_end = front_end.start(seen.clone());
-                let mut client = ClientState { front_end, answers: Vec::new(), next_line: 0 };
+                let mut client =
+                    ClientState { front_end, answers: Vec::new(), next_line: 0, restarts: 0 };
                 self.continue_script(script, &mut client, o);
                 ActorState::Client(client)
             }
@@ -426,8 +440,12 @@ impl<S: Service> fmt::Debug for ActorState<S> {
                 write!(f, "table {:?}", causal.timestamp_table)?;
                 causal.waiting.keys().try_for_each(|id| write!(f, ", {id:?} waits"))
             }
-            Self::Client(ClientState { front_end, answers, .. }) => {
-                let open = front_end.in_flight.len() + front_end.outbox.len();
+            Self::Client(ClientState { front_end, answers, restarts, .. }) => {
+                let mut open = (front_end.in_flight.len() + front_end.outbox.len()).to_string();
+                if *restarts > 0 {
+                    open += &format!(", after restart {restarts}");
+                }
+
                 if !f.alternate() {
                     let ts = &front_end.ts;
                     return write!(f, "has seen {ts:?}, answers {answers:?}, open requests {open}");

@@ -127,6 +127,23 @@ fn long_gossip_travels_in_fragments() {
 }
 
 #[test]
+fn restart_waits_for_the_reply_and_keeps_the_timestamp() {
+    let mut client = Running::client(vec![write_at(0), Line::Restart, write_at(2)]);
+    let at_start = client.sent();
+
+    client.receive(0, reply(0));
+
+    let Some(Command::Send(to, Sortable(Message::Update(second)))) =
+        client.out.iter().find(|command| matches!(command, Command::Send(..)))
+    else {
+        panic!("the client has sent no update")
+    };
+    assert_eq!(at_start, [(0, "update")]);
+    assert_eq!((usize::from(*to), &second.prev), (2, &ts([1, 0, 0])));
+    assert_eq!(format!("{:?}", second.id), "fe0#1.0");
+}
+
+#[test]
 fn next_line_does_not_redirect_the_open_request() {
     let mut client = Running::client(vec![write_at(0), write_at(2)]);
 

@@ -2,26 +2,34 @@
 //! `search.rs` decides what follows from a broken assumption.
 
 use crate::{
-    Transcript,
+    Checked, clients,
     history::responds_to,
     model::{Packet, State, in_flight},
 };
-use ahash::{AHashMap, RandomState};
-use chinwag_proto::actor::ActorState;
+use ahash::{AHashMap, AHashSet, RandomState};
+use chinwag_proto::{
+    actor::ActorState,
+    causal::ClientId,
+    service::Datum,
+    storage::encoding::{self, DataError},
+};
 use std::{
     hash::Hash,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
 };
+
+/// How many characters before and after its first change a report shows of a decoded value.
+const CONTEXT_CHARS: usize = 45;
 
 /// Maximum number of actors' states, and of messages, that are kept to compare their hashes.
 const SAMPLES_MAX: usize = 50_000;
 
 /// The broken assumptions that a search has noticed so far.
 #[derive(Default)]
-pub struct Assumptions {
+pub struct Assumptions<S: Checked> {
     /// Whether two different states of an actor, or two messages, have had the same hash. Stateright takes
     /// them to be equal, and skips one of them.
     pub has_incomplete_hash: AtomicBool,
@@ -30,13 +38,18 @@ pub struct Assumptions {
     /// Whether a client has got something other than the response to its only open request. The order in
     /// which its messages arrive can then matter, so the search may not deliver them at once.
     pub has_unexpected_response: AtomicBool,
-    actor_states: Samples<Arc<ActorState<Transcript>>>,
-    packets: Samples<Packet>,
+    /// Describes the first state or message that has changed when it was encoded and decoded. A spawned
+    /// actor does that with each of them, but the models only clone them.
+    pub encoding_fault: OnceLock<String>,
+    /// The fingerprints of the states and messages that have been encoded.
+    encoded: Mutex<AHashSet<u64>>,
+    actor_states: Samples<Arc<ActorState<S>>>,
+    packets: Samples<Packet<S>>,
 }
 
-impl Assumptions {
+impl<S: Checked> Assumptions<S> {
     /// Compares the parts of a state with those earlier ones that have the same hash.
-    pub(crate) fn compare_hashes(&self, state: &State) {
+    pub(crate) fn compare_hashes(&self, state: &State<S>) {
         if state.actor_states.iter().any(|actor| self.actor_states.collides(actor))
             || in_flight(state).any(|packet| self.packets.collides(packet))
         {
@@ -44,23 +57,71 @@ impl Assumptions {
         }
     }
 
-    /// Checks the step in which a message reaches a client that is expected to await a single response.
-    pub(crate) fn check_response(&self, before: &State, packet: &Packet, after: &State) {
-        let open_requests = |state: &State| match &*state.actor_states[usize::from(packet.dst)] {
-            ActorState::Client(client) => {
-                Vec::from_iter(client.front_end.in_flight.keys().copied())
+    /// Encodes and decodes each durable state and each message that a step has made.
+    pub(crate) fn check_encoding(&self, before: &State<S>, after: &State<S>) {
+        for (old, new) in before.actor_states.iter().zip(&after.actor_states) {
+            if let Some(durable) = new.replica()
+                && !Arc::ptr_eq(old, new)
+            {
+                self.check_round_trip("the stored state of a replica", durable);
             }
+        }
+        for packet in in_flight(after) {
+            self.check_round_trip("a message", &packet.msg);
+        }
+    }
+
+    fn check_round_trip<T: Datum + Hash>(&self, name: &str, value: &T) {
+        let is_new =
+            self.encoded.lock().expect("inserting cannot panic").insert(fingerprint(value));
+        if !is_new || self.encoding_fault.get().is_some() {
+            return;
+        }
+
+        let bytes = encoding::encode::<S, T>(value);
+        let decoded: Result<T, DataError> =
+            bytes.and_then(|bytes| encoding::decode::<S, T>(&bytes));
+        let fault = match decoded {
+            Ok(decoded) if decoded == *value => return,
+            Ok(decoded) => {
+                let change = first_change(&format!("{value:?}"), &format!("{decoded:?}"));
+                format!("{name} changes when it is encoded and decoded:\n{change}")
+            }
+            Err(error) => format!("{name} cannot be encoded and decoded:\n  {error}"),
+        };
+        self.encoding_fault.get_or_init(|| fault);
+    }
+
+    /// Checks the step in which a message reaches a client that is expected to await a single response.
+    pub(crate) fn check_response(
+        &self,
+        client: ClientId,
+        before: &State<S>,
+        packet: &Packet<S>,
+        after: &State<S>,
+    ) {
+        let open_requests = |state: &State<S>| match &*state.actor_states[usize::from(packet.dst)] {
+            ActorState::Client(state) => Vec::from_iter(clients::open_requests(client, state)),
             ActorState::Replica(_) => Vec::new(),
         };
 
-        let is_expected = responds_to(&packet.msg.0).is_some_and(|id| {
-            let number = id.serial.number;
-            open_requests(before) == [number] && !open_requests(after).contains(&number)
-        });
+        let is_expected = responds_to(&packet.msg.0)
+            .is_some_and(|id| open_requests(before) == [id] && !open_requests(after).contains(&id));
         if !is_expected {
             self.has_unexpected_response.store(true, Relaxed);
         }
     }
+}
+
+/// Shows the place at which the printed forms of a value and of its decoded copy first differ, in two lines.
+fn first_change(value: &str, decoded: &str) -> String {
+    let equal = value.chars().zip(decoded.chars()).take_while(|(a, b)| a == b).count();
+    let start = if value == decoded { 0 } else { equal.saturating_sub(CONTEXT_CHARS) };
+    let excerpt = |text: &str| String::from_iter(text.chars().skip(start).take(2 * CONTEXT_CHARS));
+
+    let remark =
+        if value == decoded { "\n  They differ in a field that is not printed." } else { "" };
+    format!("  before: {}\n  after:  {}{remark}", excerpt(value), excerpt(decoded))
 }
 
 /// Values by their fingerprints.

@@ -7,18 +7,21 @@
 //! continuation for each replica cuts the clients off from all others.
 
 use crate::{
-    Transcript,
+    Checked, Transcript,
     causality::{Causality, Read, Updates},
+    clients::{self, clients},
     clusters::Feature,
     diagnosis,
     fair_run::{self, FairRun},
-    history::{History, Unanswered},
+    history::{Delivery, History, Unanswered, responds_to},
+    judge::Violation,
     model::{ClusterModel, State},
-    properties::{self, AVAILABILITY, Violation, all_clients_are_done, clients},
+    properties::{self, AVAILABILITY, READ_ONLY},
 };
 use chinwag_proto::{
-    actor::ActorState,
-    causal::{ClientId, LogRecord, RecordKey, ReplicaId, RequestId, Timestamp},
+    Message, Refusal,
+    actor::{ActorState, ClientState},
+    causal::{ClientId, LogRecord, RecordKey, ReplicaId, RequestId, Timestamp, Update},
     node::ReplicaState,
     service::Request,
 };
@@ -120,6 +123,63 @@ impl<'a> Waits<'a> {
     }
 }
 
+/// Returns the request that a step should have completed or held back, but has not.
+pub(crate) fn unanswered(delivery: &Delivery<'_>) -> Option<Unanswered> {
+    let at = usize::from(delivery.packet.dst);
+    let replica = ReplicaId(at as u16);
+    let responds = |id| delivery.has_sent(|sent| responds_to(&sent.msg.0) == Some(id));
+
+    match (&*delivery.after.actor_states[at], &delivery.packet.msg.0) {
+        (ActorState::Replica(state), &Message::Update(Update { id, op, .. })) => {
+            // A read-only replica sends the client on to another one.
+            let refusal = Message::Refused { id, reason: Refusal::ReadOnly };
+            let passes_on = delivery.model.is_read_only(delivery.packet.dst)
+                && delivery.has_sent(|sent| sent.msg.0 == refusal);
+
+            // The client has declared that it no longer waits for a finished request.
+            let is_done = responds(id) || passes_on || state.durable.known(id).finished;
+            (!is_done).then_some(Unanswered::Update { replica, id, update: op })
+        }
+        (ActorState::Replica(state), &Message::Query { id, .. }) => {
+            let is_done = responds(id) || state.causal.waiting.contains_key(&id);
+            (!is_done).then_some(Unanswered::Query { replica, id })
+        }
+        (ActorState::Replica(_), _) => None,
+        (ActorState::Client(state), message) => {
+            unanswered_at_client(delivery.model.client_id(delivery.packet.dst), state, message)
+        }
+    }
+}
+
+fn unanswered_at_client(
+    client: ClientId,
+    state: &ClientState<Transcript>,
+    message: &Message<Transcript>,
+) -> Option<Unanswered> {
+    if state.front_end.in_flight.is_empty() && !state.front_end.outbox.is_empty() {
+        return Some(Unanswered::Queue { client });
+    }
+
+    let id = clients::open_requests(client, state).find(|id| responds_to(message) == Some(*id))?;
+    match message {
+        Message::QueryReply { answer, .. } => {
+            Some(Unanswered::Answer { id, updates: Updates::of(answer) })
+        }
+        _ => Some(Unanswered::Reply { id }),
+    }
+}
+
+/// Checks that a read-only replica has made no record.
+pub(crate) fn accepts_no_update(replica: &ReplicaView<'_>) -> Result<(), Violation> {
+    let Some((record, update)) = replica.own_records.first() else { return Ok(()) };
+
+    let reason = format!(
+        "{:?} is read-only, but has accepted update {update} as its record {record:?}",
+        replica.id
+    );
+    Err(Violation { breaks: Some(READ_ONLY), reason })
+}
+
 /// Returns whether a replica holds a query back, or has just left a request unanswered.
 pub(crate) fn has_delayed_request(state: &State) -> bool {
     let holds_query = |actor: &ActorState<Transcript>| match actor {
@@ -207,6 +267,7 @@ pub(crate) fn clients_go_on(
 }
 
 /// Checks that clients which retry finish their scripts even if they reach only one replica, whichever it is.
+/// It must take updates, so a read-only one is not enough.
 pub(crate) fn one_replica_is_enough(model: &ClusterModel, state: &State) -> Result<(), Violation> {
     let Some(run) = stuck_with_one_replica(model, state) else { return Ok(()) };
     let end = &run.ending.state;
@@ -223,23 +284,26 @@ pub(crate) fn one_replica_is_enough(model: &ClusterModel, state: &State) -> Resu
 }
 
 /// Returns a continuation in which the clients do not finish, only because they reach a single replica.
-pub(crate) fn stuck_with_one_replica(model: &ClusterModel, start: &State) -> Option<FairRun> {
+pub(crate) fn stuck_with_one_replica<S: Checked>(
+    model: &ClusterModel<S>,
+    start: &State<S>,
+) -> Option<FairRun<S>> {
     let may_retry = fair_run::is_quiet(start) && start.history.clients_retry(&model.cluster);
-    if !may_retry || all_clients_are_done(model, start) {
+    if !may_retry || clients::all_are_done(model, start) {
         return None;
     }
 
     // If even all replicas are not enough, another property fails.
     let uncut = FairRun::of(model, start)?;
-    if !all_clients_are_done(model, &uncut.ending.state) {
+    if !clients::all_are_done(model, &uncut.ending.state) {
         return None;
     }
 
-    for only in (0..model.cluster.replicas).map(ReplicaId) {
+    for only in model.cluster.writable() {
         // A cut that this run never crosses would change nothing in it.
         if uncut.steps.iter().any(|step| fair_run::crosses_cut(model, only, &step.action)) {
             let run = FairRun::new(model, start, Some(only));
-            if !all_clients_are_done(model, &run.ending.state) {
+            if !clients::all_are_done(model, &run.ending.state) {
                 return Some(run);
             }
         }

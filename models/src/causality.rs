@@ -2,8 +2,8 @@
 //! `availability.rs` judge the replicas by it.
 
 use crate::{
+    clients::{Client, clients},
     model::{ClusterModel, State},
-    properties::clients,
 };
 use chinwag_proto::{actor::Line, causal::ClientId, service::Request};
 use std::collections::BTreeMap;
@@ -43,48 +43,54 @@ impl<'a> Causality<'a> {
         let mut causality = Self::default();
         let mut told = BTreeMap::<ClientId, Told>::new();
 
-        for client in clients(model, state) {
-            let message = told.get(&client.id).copied();
-            let early = match message {
-                Some(message) if client.has_been_told() => message.known,
-                _ => Updates::default(),
-            };
-            let mut answers = client.state.answers.iter();
-            let mut seen = Updates::default();
-            let mut heard = Updates::default();
+        // A listener comes after its teller, whichever has the lower number.
+        let mut open = Vec::from_iter(clients(model, state));
+        while let Some(index) = open
+            .iter()
+            .position(|client| client.listen().is_none() || told.contains_key(&client.id))
+        {
+            causality.add(&open.remove(index), &mut told);
+        }
+        assert!(open.is_empty(), "another client tells each listener, and not in a circle");
+        causality
+    }
 
-            for (index, line) in client.script.iter().enumerate() {
-                let Line::Send { request, .. } = line else {
-                    heard = message.expect("an earlier client tells this one").seen;
-                    seen = seen.union(heard);
-                    continue;
-                };
-                match request {
-                    Request::Update(op) => {
-                        let update = client.listed(index, *op);
-                        causality.causes.insert(update, seen);
-                        seen.insert(update);
-                    }
-                    Request::Independent(op) => {
-                        // An independent update does not wait for its client's earlier requests, so it
-                        // depends only on what other clients have told this one.
-                        let update = client.listed(index, *op);
-                        causality.causes.insert(update, heard);
-                        seen.insert(update);
-                    }
-                    Request::Query(()) => {
-                        let answer = answers.next();
-                        let known = seen.union(early);
-                        causality.reads.push(Read { client: client.id, seen, known, answer });
-                        seen = seen.union(Updates::of(answer.map_or(&[], Vec::as_slice)));
-                    }
-                    Request::Tell { to, .. } => {
-                        told.insert(*to, Told { seen, known: seen.union(early) });
-                    }
+    /// Adds the updates and queries of one script, and puts its messages for other clients into `told`.
+    fn add(&mut self, client: &Client<'a>, told: &mut BTreeMap<ClientId, Told>) {
+        let message = told.get(&client.id).copied().unwrap_or_default();
+        let early = if client.has_been_told() { message.known } else { Updates::default() };
+        let mut answers = client.state.answers.iter();
+        let mut seen = Updates::default();
+
+        // An independent update does not wait for its client's earlier requests, so it depends only on what
+        // other clients have told this one, and on all that precedes a restart.
+        let mut awaited = Updates::default();
+
+        for (index, line) in client.script.iter().enumerate() {
+            match line {
+                Line::Send { request: Request::Update(_) | Request::Independent(_), .. } => {
+                    let is_independent =
+                        matches!(line, Line::Send { request: Request::Independent(_), .. });
+                    let update = client.listed(index).expect("the line is an update");
+                    self.causes.insert(update, if is_independent { awaited } else { seen });
+                    seen.insert(update);
                 }
+                Line::Send { request: Request::Query(()), .. } => {
+                    let answer = answers.next();
+                    let known = seen.union(early);
+                    self.reads.push(Read { client: client.id, seen, known, answer });
+                    seen = seen.union(Updates::of(answer.map_or(&[], Vec::as_slice)));
+                }
+                Line::Send { request: Request::Tell { to, .. }, .. } => {
+                    told.insert(*to, Told { seen, known: seen.union(early) });
+                }
+                Line::Listen => {
+                    awaited = awaited.union(message.seen);
+                    seen = seen.union(awaited);
+                }
+                Line::Restart => awaited = seen,
             }
         }
-        causality
     }
 }
 

@@ -5,15 +5,14 @@
 //! and `fe0` is client (*front end*) 0.
 
 use crate::{
-    Transcript, script,
-    seeded_bugs::Variant,
+    Checked, Transcript, script,
     test_cluster::replica_at,
-    transcript::{Repeat, Repeats},
+    transcript::Repeats,
     witnesses::{self, Witness},
 };
 use chinwag_proto::{
     actor::{GossipActor, Line, Role},
-    causal::{ReplicaId, Routing},
+    causal::{ClientId, ReplicaId, Routing},
 };
 use std::{fmt, sync::Arc};
 
@@ -22,14 +21,13 @@ use std::{fmt, sync::Arc};
 pub struct Cluster {
     /// The name on the command line.
     pub name: &'static str,
-    /// The situation for which this cluster exists. The check fails unless it occurs.
+    /// The situation for which this cluster exists. The verdict says so if it never occurs.
     pub witness: Witness,
     /// The number of replicas.
     pub replicas: u16,
     /// The [script] of each client. If a request names no replica, stateright tries every replica.
     ///
-    /// A client that uses `listen` must get a `tell` from exactly one client, which comes earlier in this
-    /// list.
+    /// A client that uses `listen` must get a `tell` from exactly one other client.
     pub clients: &'static [&'static str],
     /// A gossip timer fires only while fewer gossip messages than this are in flight.
     pub gossip_in_flight: usize,
@@ -67,11 +65,14 @@ pub enum Feature {
     LargeCounts,
     /// The client fe0 claims to have seen the first update of rm0, which need not exist yet.
     ForgedTimestamp,
+    /// The last replica refuses updates, and gets them only by gossip. Each further mention of this feature
+    /// makes one more replica read-only.
+    ReadOnly,
 }
 
 impl Feature {
     /// Each feature, with its name on the command line and a short description.
-    pub const ALL: [(Self, &str, &str); 12] = [
+    pub const ALL: [(Self, &str, &str); 13] = [
         (Self::Pulls, "pulls", "a replica asks a peer for an update that it is missing"),
         (Self::Relays, "relays", "gossip includes the timestamp table"),
         (Self::Ring, "ring", "a replica gossips only to the next one; needs relays"),
@@ -99,6 +100,11 @@ impl Feature {
             Self::ForgedTimestamp,
             "forged-timestamp",
             "fe0 claims to have seen the first update of rm0",
+        ),
+        (
+            Self::ReadOnly,
+            "read-only",
+            "the last replica takes no updates; name it twice for the last two",
         ),
     ];
 
@@ -330,6 +336,15 @@ pub const CLUSTERS: &[Cluster] = &[
         features: &[Feature::ForgedTimestamp],
     },
     Cluster {
+        name: "read-only",
+        witness: witnesses::READ_ONLY_IS_BEHIND,
+        replicas: 2,
+        clients: &["write:1@rm1 read@rm1", "write:2@rm1"],
+        gossip_in_flight: 2,
+        retries: 0,
+        features: &[Feature::ReadOnly, Feature::Pulls],
+    },
+    Cluster {
         name: "ring",
         witness: witnesses::RELAYED_UPDATE,
         replicas: 3,
@@ -403,10 +418,46 @@ pub const CLUSTERS: &[Cluster] = &[
     },
 ];
 
+/// The models with the most states. `check` searches their compact form, which has the same bounds and the
+/// same verdicts, to leave more time for the programs.
+const LARGEST: [&str; 13] = [
+    "reply",
+    "overtaking",
+    "pipeline-retry",
+    "crossing",
+    "fragments",
+    "sent-twice",
+    "collection",
+    "collection-gap",
+    "crash-retry",
+    "ring",
+    "one-way",
+    "mesh",
+    "concurrent",
+];
+
 impl Cluster {
     /// Returns the cluster of this name.
     pub fn find(name: &str) -> Option<Self> {
         CLUSTERS.iter().find(|cluster| cluster.name == name).copied()
+    }
+
+    /// Returns whether this is one of the largest models.
+    pub fn is_large(&self) -> bool {
+        LARGEST.contains(&self.name)
+    }
+
+    /// Returns the replicas that take updates from clients.
+    pub fn writable(&self) -> impl ExactSizeIterator<Item = ReplicaId> + use<> {
+        let read_only =
+            self.features.iter().filter(|feature| **feature == Feature::ReadOnly).count();
+        let writable = usize::from(self.replicas).saturating_sub(read_only);
+        (0..writable as u16).map(ReplicaId)
+    }
+
+    /// Returns the other replicas.
+    pub fn read_only(&self) -> impl Iterator<Item = ReplicaId> + use<> {
+        (0..self.replicas).map(ReplicaId).skip(self.writable().len())
     }
 
     /// Returns whether a feature is switched on.
@@ -421,21 +472,49 @@ impl Cluster {
 
     /// Returns whether a client reads.
     pub fn has_read(&self) -> bool {
-        self.scripts().iter().flatten().any(script::is_read)
+        self.scripts::<Transcript>().iter().flatten().any(script::is_read)
     }
 
     /// Returns whether a client writes.
     pub fn has_write(&self) -> bool {
-        self.scripts().iter().flatten().any(|line| script::written(line).is_some())
+        self.scripts::<Transcript>().iter().flatten().any(|line| script::written(line).is_some())
+    }
+
+    /// Returns whether a client acknowledges one of its updates with a later one.
+    pub fn has_acknowledgement(&self) -> bool {
+        let scripts = self.scripts();
+        scripts.iter().any(|lines| script::acknowledged(ClientId(0), lines).next().is_some())
+    }
+
+    /// Returns whether a client can send an update to a read-only replica, which it does not choose by itself.
+    pub fn may_write_at_read_only(&self) -> bool {
+        let names_one = |line: &Line<Transcript>| {
+            let is_named = |id| matches!(line, Line::Send { to, .. } if *to == Some(id));
+            script::written(line).is_some() && self.read_only().any(is_named)
+        };
+        let goes_round = self.has(Feature::Home) && (self.retries > 0 || self.has(Feature::Copies));
+        let begins_there = self.has(Feature::Home) && self.clients.len() > self.writable().len();
+
+        self.has(Feature::ReadOnly)
+            && (goes_round || begins_there || self.scripts().iter().flatten().any(names_one))
+    }
+
+    /// Returns the writes that repeat an operation.
+    pub fn repeats(&self) -> Repeats {
+        Repeats::of(&self.scripts())
     }
 
     /// Returns the number of reads and writes of all clients.
     pub fn requests(&self) -> usize {
-        self.scripts().iter().flatten().filter(|line| script::is_request(line)).count()
+        self.scripts::<Transcript>()
+            .iter()
+            .flatten()
+            .filter(|line| script::is_request(line))
+            .count()
     }
 
     /// Parses the script of each client. Panics if one is malformed.
-    pub(crate) fn scripts(&self) -> Vec<Vec<Line<Transcript>>> {
+    pub(crate) fn scripts<S: Checked>(&self) -> Vec<Vec<Line<S>>> {
         let scripts = self.clients.iter().map(|words| {
             let lines = words.split_whitespace().map(|word| script::parse(word, self.replicas));
             lines
@@ -453,27 +532,24 @@ impl Cluster {
         10 * replicas * replicas * (words + usize::from(self.retries) + replicas)
     }
 
-    /// Returns the replicas and then the clients, which run this variant of the protocol.
-    pub fn actors(&self, variant: Variant) -> Vec<GossipActor<Transcript>> {
-        let scripts = self.scripts();
-        let repeats = Repeats::of(&scripts);
-
-        let mut actors = GossipActor::cluster(self.replicas, scripts);
+    /// Returns the replicas and then the clients.
+    pub fn actors<S: Checked>(&self) -> Vec<GossipActor<S>> {
+        let mut actors = GossipActor::cluster(self.replicas, self.scripts());
         for actor in &mut actors {
-            actor.steps = Arc::new(variant.driver);
             actor.uses_storage = self.has_crashes();
+            actor.read_only = self.read_only().collect();
             if self.has(Feature::Fragments) {
                 actor.fragment_records = 1;
             }
-            self.configure(&mut actor.role, variant, repeats);
+            self.configure(&mut actor.role);
         }
         actors
     }
 
-    fn configure(&self, role: &mut Role<Transcript>, variant: Variant, repeats: Repeats) {
+    fn configure<S: Checked>(&self, role: &mut Role<S>) {
         match role {
             Role::Replica { node, initial } => {
-                *node = node.clone().with_rules(variant.rules);
+                node.is_read_only = self.read_only().any(|id| id == node.id);
                 node.pulls = self.has(Feature::Pulls);
                 node.relays = self.has(Feature::Relays);
                 if self.has(Feature::Ring) {
@@ -485,7 +561,6 @@ impl Cluster {
                 if self.has(Feature::LargeCounts) {
                     *initial = Arc::new(replica_at(node.membership, u32::MAX.into()));
                 }
-                Arc::make_mut(initial).causal.value.data.1 = repeats;
             }
             Role::Client { front_end, seen, .. } => {
                 if self.has(Feature::Copies) {
@@ -521,14 +596,11 @@ impl fmt::Display for Cluster {
             write!(f, ", with: {}", names.join(","))?;
         }
 
+        for id in self.read_only() {
+            write!(f, "\n  {id:?} is read-only")?;
+        }
         for (client, script) in self.clients.iter().enumerate() {
             write!(f, "\n  fe{client}: {script}")?;
-        }
-        for Repeat { id, op, alias } in Repeats::of(&self.scripts()).0 {
-            write!(
-                f,
-                "\n  The request {id:?} writes {op} again. Values and answers list it as {alias}."
-            )?;
         }
         Ok(())
     }

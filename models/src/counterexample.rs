@@ -2,10 +2,11 @@
 //! such runs.
 
 use crate::{
-    availability, diagnosis,
+    Checked, Transcript, availability,
     fair_run::FairRun,
+    judge::{self, Finding},
     model::{Action, ClusterModel, State},
-    properties::{self, Finding, ONE_REPLICA, PROGRESS},
+    properties::ONE_REPLICA,
 };
 use chinwag_proto::causal::ReplicaId;
 use stateright::{Checker, Expectation, Model, actor::Id};
@@ -14,21 +15,21 @@ use std::{fmt, sync::Arc};
 pub use crate::fair_run::Step;
 
 /// A run to a violation. `Display` prints its steps, and the reasons why it is wrong.
-pub struct Counterexample {
+pub struct Counterexample<S: Checked = Transcript> {
     /// The properties that the run violates. There is at least one.
     pub findings: Vec<Finding>,
     /// Whether a search has shown that the model has no counterexample with fewer steps.
     pub is_shortest: bool,
     /// The steps that stateright has found. For a liveness property, the continuation follows them.
-    pub steps: Vec<Step>,
+    pub steps: Vec<Step<S>>,
     /// The number of steps before the continuation.
     pub searched: usize,
     /// The only replica that the clients reach in the continuation, if they do not reach all.
     only: Option<ReplicaId>,
-    model: ClusterModel,
+    model: ClusterModel<S>,
 }
 
-impl Counterexample {
+impl<S: Checked> Counterexample<S> {
     /// Returns the name of the first property that the run violates.
     pub fn property(&self) -> &'static str {
         self.findings[0].property
@@ -40,7 +41,7 @@ impl Counterexample {
     }
 
     /// Returns the shortest of the counterexamples that a search has found, for any property.
-    pub(crate) fn from_checker(checker: &impl Checker<ClusterModel>) -> Option<Self> {
+    pub(crate) fn from_checker(checker: &impl Checker<ClusterModel<S>>) -> Option<Self> {
         let model = checker.model();
         let mut runs = Vec::new();
         for property in model.properties() {
@@ -54,7 +55,7 @@ impl Counterexample {
     }
 
     /// Returns a run up to its first violation, if it has one.
-    pub(crate) fn confirm(model: &ClusterModel, actions: &[Action]) -> Option<Self> {
+    pub(crate) fn confirm(model: &ClusterModel<S>, actions: &[Action<S>]) -> Option<Self> {
         let mut state = model.init_states().remove(0);
         let mut steps = Vec::new();
 
@@ -71,9 +72,9 @@ impl Counterexample {
     }
 
     /// Judges the state after these steps, and returns the counterexample if it violates a property.
-    pub fn after(model: &ClusterModel, steps: &[Step]) -> Option<Self> {
+    pub fn after(model: &ClusterModel<S>, steps: &[Step<S>]) -> Option<Self> {
         let state = last_state(model, steps);
-        let mut findings = properties::findings(model, &state);
+        let mut findings = judge::findings(model, &state);
         let is_eventual = findings.first()?.is_eventual;
 
         // A counterexample has either one kind of waste, or none. It then reads the same, whichever
@@ -132,7 +133,7 @@ impl Counterexample {
     }
 
     /// Appends the continuation from the last state, in which a liveness property fails.
-    fn add_continuation(&mut self, last: &State) {
+    fn add_continuation(&mut self, last: &State<S>) {
         // Only one property judges the continuations with a cut, and a run shows only one continuation.
         let has_cut = self.property() == ONE_REPLICA;
         self.findings.retain(|finding| (finding.property == ONE_REPLICA) == has_cut);
@@ -148,32 +149,28 @@ impl Counterexample {
         // after it would only distract the reader.
         for step in &continuation.steps {
             self.steps.push(step.clone());
-            if properties::is_unsafe(&self.model, &step.state) {
-                self.findings = properties::findings(&self.model, &step.state);
+            if judge::is_unsafe(&self.model, &step.state) {
+                self.findings = judge::findings(&self.model, &step.state);
                 self.findings.retain(|finding| !finding.is_eventual);
                 return;
             }
         }
 
-        for Finding { violation, .. } in &mut self.findings {
-            if violation.breaks == Some(PROGRESS)
-                && let Some(reason) =
-                    diagnosis::stuck_request(&self.model, &self.steps, &continuation.ending.state)
-            {
-                violation.reason = reason;
-            }
+        let (model, end) = (&self.model, &continuation.ending.state);
+        for finding in &mut self.findings {
+            model.built_in.explain(model, &self.steps, end, finding);
         }
     }
 }
 
-fn last_state(model: &ClusterModel, steps: &[Step]) -> State {
+fn last_state<S: Checked>(model: &ClusterModel<S>, steps: &[Step<S>]) -> State<S> {
     match steps.last() {
         Some(step) => step.state.clone(),
         None => model.init_states().remove(0),
     }
 }
 
-impl fmt::Display for Counterexample {
+impl<S: Checked> fmt::Display for Counterexample<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.searched == 0 {
             writeln!(f, "     The initial state is enough.")?;

@@ -7,30 +7,63 @@
 use crate::{
     Transcript,
     causality::Causality,
+    clients::{self, Client, clients},
     fair_run::{Ending, Step},
-    history::request_id,
-    model::{Action, ClusterModel, State, in_flight, replica_state},
-    properties::{Client, clients, replicas},
+    model::{Action, ClusterModel, State, in_flight, replica_state, replicas},
     script,
 };
 use chinwag_proto::{
     Message,
     actor::{ClientState, Line},
-    causal::{ReplicaId, RequestId, Timestamp},
+    causal::{LogRecord, RecordKey, ReplicaId, RequestId, Serial, Timestamp},
     node::ReplicaState,
     service::Request,
 };
 use stateright::actor::{Envelope, Id};
+use std::sync::Arc;
 
-/// Returns a sentence that says why a replica has not applied an update at the `end` of a run.
-pub fn unapplied_update(end: &State, at: ReplicaId, update: u8) -> String {
-    let record_at = |id: ReplicaId| {
-        let replica = &replica_state(end, id.index()).durable;
-        replica.log().find(|record| replica.value().listed(&record.update) == update)
+/// Says that a replica has not applied an update at the `end` of a run, and why. With the `steps` of the run,
+/// it names the one in which the update got lost.
+pub fn unapplied_update(steps: &[Step], end: &State, at: ReplicaId, update: u8) -> String {
+    format!("{at:?} never applies update {update}.\n{}", fate_of_record(steps, end, at, update))
+}
+
+/// Returns a record of an update in the log of a replica.
+fn record_of(state: &State, at: ReplicaId, update: u8) -> Option<Arc<LogRecord<Transcript>>> {
+    let replica = &replica_state(state, at.index()).durable;
+    replica.log().find(|record| replica.value().listed(&record.update) == update)
+}
+
+/// Returns a replica that has a record of an update in its log, with the key of that record.
+fn holder_of(state: &State, update: u8) -> Option<(ReplicaId, RecordKey)> {
+    replicas(state).find_map(|(id, _)| Some((id, record_of(state, id, update)?.key())))
+}
+
+/// Names the step in which the last record of an update has left a log.
+fn loss_of_record(steps: &[Step], update: u8) -> String {
+    let holders = steps.iter().map(|step| holder_of(&step.state, update));
+    let Some((index, (holder, key))) =
+        holders.enumerate().rev().find_map(|(index, holder)| Some((index, holder?)))
+    else {
+        return "No log has kept a record of it".into();
     };
+
+    let number = index + 2;
+    match steps.get(index + 1).map(|step| &step.action) {
+        Some(Action::Recover(_)) => {
+            format!(
+                "{holder:?} loses the last copy of its record {key:?} in the crash of step {}",
+                number - 1
+            )
+        }
+        _ => format!("{holder:?} discards the last copy of its record {key:?} in step {number}"),
+    }
+}
+
+fn fate_of_record(steps: &[Step], end: &State, at: ReplicaId, update: u8) -> String {
     let replica = &replica_state(end, at.index()).durable;
 
-    if let Some(record) = record_at(at) {
+    if let Some(record) = record_of(end, at, update) {
         let (key, prev, value_ts) = (record.key(), &record.update.prev, replica.value_ts());
         let link = if prev <= value_ts { "although" } else { "because" };
         return format!(
@@ -38,10 +71,7 @@ pub fn unapplied_update(end: &State, at: ReplicaId, update: u8) -> String {
         );
     }
 
-    let holder = replicas(end).find_map(|(id, _)| Some((id, record_at(id)?.key())));
-    let Some((holder, key)) = holder else {
-        return "No log has a record of it any more".into();
-    };
+    let Some((holder, key)) = holder_of(end, update) else { return loss_of_record(steps, update) };
     format!(
         "Its record {key:?} is in the log of {holder:?}, which believes that {at:?} has {:?}. \
          The log of {at:?} is at {:?}",
@@ -70,13 +100,12 @@ pub fn endless_gossip(ending: &Ending) -> String {
 
 /// Names the request for which a client still waits at the `end` of a run, and the replica that holds it.
 pub fn stuck_client(model: &ClusterModel, client: &Client<'_>, end: &State) -> String {
-    let Some(OpenLine { index, number }) = first_open_line(client) else {
+    let Some(OpenLine { index, id }) = first_open_line(client) else {
         return format!("{:?} never finishes its script", client.id);
     };
     let word = word_at(model, client, index);
-    let Some(number) = number else { return format!("{:?} never gets past `{word}`", client.id) };
+    let Some(id) = id else { return format!("{:?} never gets past `{word}`", client.id) };
 
-    let id = request_id(client.id, number);
     let mut text = format!("{:?} waits forever for its request {id:?}, `{word}`", client.id);
     for (at, _) in replicas(end) {
         if let Some(query) = replica_state(end, at.index()).causal.waiting.get(&id) {
@@ -91,10 +120,10 @@ pub fn stuck_client(model: &ClusterModel, client: &Client<'_>, end: &State) -> S
 /// Describes a stuck client like [`stuck_client`], but tells in which of the steps its request got stuck.
 pub fn stuck_request(model: &ClusterModel, steps: &[Step], end: &State) -> Option<String> {
     let client = clients(model, end).find(|client| !client.is_done())?;
-    let OpenLine { index, number } = first_open_line(&client)?;
+    let OpenLine { index, id } = first_open_line(&client)?;
     let word = word_at(model, &client, index);
 
-    let id = request_id(client.id, number?);
+    let id = id?;
     let fate = StuckRequest { model, steps, end, id }.fate();
     Some(format!("{:?} waits forever for its request {id:?}, `{word}`.\n{fate}", client.id))
 }
@@ -107,34 +136,34 @@ fn word_at(model: &ClusterModel, client: &Client<'_>, index: usize) -> &'static 
 /// A line of a script that its client has not finished.
 struct OpenLine {
     index: usize,
-    /// The number of its request. `tell` and `listen` have none.
-    number: Option<u64>,
+    /// The identifier of its request. `tell`, `listen` and `restart` have none.
+    id: Option<RequestId>,
 }
 
 fn first_open_line(client: &Client<'_>) -> Option<OpenLine> {
-    let ClientState { front_end, answers, next_line } = client.state;
-    let mut numbers = 0..;
+    let ClientState { front_end, answers, next_line, restarts } = client.state;
+    let next = Serial { incarnation: (*restarts).into(), number: front_end.next };
     let mut reads = 0;
 
     for (index, line) in client.script.iter().enumerate() {
         let open = match line {
-            Line::Listen if index + 1 == *next_line => OpenLine { index, number: None },
-            Line::Listen => continue,
+            Line::Listen if index + 1 == *next_line => OpenLine { index, id: None },
+            Line::Listen | Line::Restart => continue,
             Line::Send { request: request @ Request::Tell { .. }, .. } => {
                 if !front_end.outbox.contains(request) {
                     continue;
                 }
-                OpenLine { index, number: None }
+                OpenLine { index, id: None }
             }
             Line::Send { .. } => {
-                let number = numbers.next()?;
-                let is_complete =
-                    number < front_end.next && !front_end.in_flight.contains_key(&number);
+                let id = script::request_id(client.id, client.script, index);
+                let is_open =
+                    clients::open_requests(client.id, client.state).any(|open| open == id);
                 reads += usize::from(script::is_read(line));
-                if is_complete && reads <= answers.len() {
+                if id.serial < next && !is_open && reads <= answers.len() {
                     continue;
                 }
-                OpenLine { index, number: Some(number) }
+                OpenLine { index, id: Some(id) }
             }
         };
         return Some(open);

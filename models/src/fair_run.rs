@@ -9,63 +9,63 @@
 //! one replica.
 
 use crate::{
+    Checked, Transcript, clients,
     history::History,
     model::{Action, ClusterModel, Packet, State},
-    properties::all_clients_are_done,
 };
 use chinwag_proto::{Message, causal::ReplicaId};
 use stateright::{Model, actor::Id};
 use std::sync::{Arc, Mutex};
 
 /// A run without faults, up to the point at which nothing changes any more.
-pub struct FairRun {
+pub struct FairRun<S: Checked = Transcript> {
     /// The steps, in order.
-    pub steps: Vec<Step>,
+    pub steps: Vec<Step<S>>,
     /// The only replica that the clients reach, if the run has a cut. It then ends once they are done.
     pub only: Option<ReplicaId>,
     /// How the run ends.
-    pub ending: Ending,
+    pub ending: Ending<S>,
 }
 
 /// An action, and the state after it.
 #[derive(Clone)]
-pub struct Step {
+pub struct Step<S: Checked = Transcript> {
     /// What happens.
-    pub action: Action,
+    pub action: Action<S>,
     /// The state of the whole cluster afterwards.
-    pub state: State,
+    pub state: State<S>,
 }
 
 /// All that a built-in property gets to see of a continuation. The faster forms skip ahead to it.
-pub struct Ending {
+pub struct Ending<S: Checked = Transcript> {
     /// The state after the last step.
-    pub state: State,
+    pub state: State<S>,
     /// Whether the actors would go on sending messages forever.
     pub is_endless: bool,
     /// The last message of the cycle that asks for an acknowledgement, which explains endless gossip.
-    pub last_question: Option<Packet>,
+    pub last_question: Option<Packet<S>>,
 }
 
 /// A continuation while it is played.
-struct Player<'a> {
-    model: &'a ClusterModel,
-    start: &'a State,
+struct Player<'a, S: Checked> {
+    model: &'a ClusterModel<S>,
+    start: &'a State<S>,
     only: Option<ReplicaId>,
-    steps: Vec<Step>,
+    steps: Vec<Step<S>>,
     steps_max: usize,
 }
 
 /// The latest continuation and its start, because several properties judge the same one in a row.
 #[derive(Default)]
-pub(crate) struct LastRun(Mutex<Option<(State, Arc<FairRun>)>>);
+pub(crate) struct LastRun<S: Checked>(Mutex<Option<(State<S>, Arc<FairRun<S>>)>>);
 
-impl FairRun {
+impl<S: Checked> FairRun<S> {
     /// Returns the continuation from a state, or `None` if the state needs none.
     ///
     /// A [quiet](is_quiet) state needs one. From most others, the search itself reaches a quiet state by
     /// delivering the messages in flight. That can fail only if a message bounces back and forth forever, so
     /// each step that may be a part of such an exchange gets a continuation too.
-    pub fn of(model: &ClusterModel, start: &State) -> Option<Arc<Self>> {
+    pub fn of(model: &ClusterModel<S>, start: &State<S>) -> Option<Arc<Self>> {
         if !is_quiet(start) && !start.history.may_bounce {
             return None;
         }
@@ -79,7 +79,7 @@ impl FairRun {
     }
 
     /// Plays a continuation in which the clients reach only this replica, or else all.
-    pub fn new(model: &ClusterModel, start: &State, only: Option<ReplicaId>) -> Self {
+    pub fn new(model: &ClusterModel<S>, start: &State<S>, only: Option<ReplicaId>) -> Self {
         let steps_max = model.cluster.run_length_max();
         let mut player = Player { model, start, only, steps: Vec::new(), steps_max };
         let cycle_start = player.play();
@@ -99,7 +99,7 @@ impl FairRun {
     }
 }
 
-impl Player<'_> {
+impl<S: Checked> Player<'_, S> {
     /// Plays rounds until a state repeats, and returns the number of steps before the cycle.
     fn play(&mut self) -> usize {
         self.deliver_all();
@@ -173,36 +173,40 @@ impl Player<'_> {
         }
     }
 
-    fn is_cut_off(&self, action: &Action) -> bool {
+    fn is_cut_off(&self, action: &Action<S>) -> bool {
         self.only.is_some_and(|only| crosses_cut(self.model, only, action))
     }
 
     /// Performs an action, and adds it to the run unless it has no effect.
-    fn take(&mut self, action: Action) {
+    fn take(&mut self, action: Action<S>) {
         if let Some(state) = self.model.next_state(self.state(), action.clone()) {
             self.steps.push(Step { action, state });
         }
     }
 
-    fn state(&self) -> &State {
+    fn state(&self) -> &State<S> {
         self.steps.last().map_or(self.start, |step| &step.state)
     }
 
     fn must_stop(&self) -> bool {
-        let is_served = self.only.is_some() && all_clients_are_done(self.model, self.state());
+        let is_served = self.only.is_some() && clients::all_are_done(self.model, self.state());
         is_served || self.steps.len() >= self.steps_max || self.state().history.panic.is_some()
     }
 }
 
 /// Returns whether an action is a timeout that a continuation takes. It ignores the limit on the number of
 /// retries, so that no request stays lost.
-pub fn fires(model: &ClusterModel, history: &History, action: &Action) -> bool {
+pub fn fires<S: Checked>(model: &ClusterModel<S>, history: &History, action: &Action<S>) -> bool {
     let Action::Timeout(id, _) = action else { return false };
     model.is_replica(*id) || history.clients_retry(&model.cluster)
 }
 
 /// Returns whether an action needs a link between a client and another replica than `only`.
-pub fn crosses_cut(model: &ClusterModel, only: ReplicaId, action: &Action) -> bool {
+pub fn crosses_cut<S: Checked>(
+    model: &ClusterModel<S>,
+    only: ReplicaId,
+    action: &Action<S>,
+) -> bool {
     let (from, to) = match action {
         Action::Deliver { src, dst, .. } => (*src, *dst),
         Action::SelectRandom { actor, random: (index, _), .. } => (*actor, Id::from(*index)),
@@ -214,7 +218,7 @@ pub fn crosses_cut(model: &ClusterModel, only: ReplicaId, action: &Action) -> bo
 }
 
 /// Returns whether all replicas are up, and no message is in flight.
-pub fn is_quiet(state: &State) -> bool {
+pub fn is_quiet<S: Checked>(state: &State<S>) -> bool {
     state.network.len() == 0
         && state.random_choices.iter().all(|choices| choices.map.is_empty())
         && !state.crashed.contains(&true)

@@ -2,15 +2,16 @@
 //! the steps.
 
 use crate::{
-    Transcript,
+    Checked, Transcript,
     causality::Updates,
     clusters::{Cluster, Feature},
     model::{Action, ClusterModel, Packet, State, in_flight, is_gossip, replica_state},
 };
 use chinwag_proto::{
-    Message, Timer,
+    Message, Refusal, Timer,
     actor::{ActorState, Role},
-    causal::{ClientId, FrontEndState, ReplicaId, RequestId, Serial, Update},
+    causal::{ClientId, ReplicaId, RequestId},
+    service::Service,
 };
 use stateright::actor::Id;
 
@@ -77,17 +78,22 @@ impl History {
 
     /// Returns whether the bounds let a client time out on the request with this number.
     pub(crate) fn may_retry(&self, client: ClientId, number: u64) -> bool {
-        self.retries_left > 0 || self.lost_queries.contains(&request_id(client, number))
+        self.retries_left > 0
+            || self.lost_queries.iter().any(|lost| is_request(*lost, client, number))
     }
 
     /// Returns whether a message counts towards the bound on gossip in flight. Without such a bound on all
     /// that the timers send, a model would be infinite.
-    pub(crate) fn counts_as_gossip(&self, model: &ClusterModel, packet: &Packet) -> bool {
+    pub(crate) fn counts_as_gossip<S: Checked>(
+        &self,
+        model: &ClusterModel<S>,
+        packet: &Packet<S>,
+    ) -> bool {
         is_gossip(packet) || (self.timers_send_more && model.is_replica(packet.src))
     }
 
     /// Notes that the network loses a message.
-    pub(crate) fn note_loss(&mut self, model: &ClusterModel, lost: &Packet) {
+    pub(crate) fn note_loss<S: Checked>(&mut self, model: &ClusterModel<S>, lost: &Packet<S>) {
         self.forget_last_step();
         self.has_client_fault |= !model.is_replica(lost.src) || !model.is_replica(lost.dst);
     }
@@ -99,13 +105,18 @@ impl History {
 }
 
 /// Updates the history of the state `after`, to which an action has led from the state `before`.
-pub(crate) fn note_step(model: &ClusterModel, before: &State, action: Action, after: &mut State) {
+pub(crate) fn note_step<S: Checked>(
+    model: &ClusterModel<S>,
+    before: &State<S>,
+    action: Action<S>,
+    after: &mut State<S>,
+) {
     after.history.forget_last_step();
 
     match action {
         Action::Timeout(client, Timer::Retry { number }) => {
-            let retried = request_id(model.client_id(client), number);
-            after.history.lost_queries.retain(|lost| *lost != retried);
+            let client = model.client_id(client);
+            after.history.lost_queries.retain(|lost| !is_request(*lost, client, number));
             after.history.retries_left = after.history.retries_left.saturating_sub(1);
             after.history.has_client_fault = true;
         }
@@ -123,7 +134,8 @@ pub(crate) fn note_step(model: &ClusterModel, before: &State, action: Action, af
         Action::Drop(lost) => after.history.note_loss(model, &lost),
         Action::Deliver { src, dst, msg } => {
             let delivery = Delivery { model, packet: Packet { src, dst, msg }, before, after };
-            let (unanswered, may_bounce) = (delivery.unanswered(), delivery.may_bounce());
+            let (unanswered, may_bounce) =
+                (model.built_in.unanswered(&delivery), delivery.may_bounce());
             after.history.unanswered = unanswered;
             after.history.may_bounce = may_bounce;
         }
@@ -136,53 +148,14 @@ pub(crate) fn note_step(model: &ClusterModel, before: &State, action: Action, af
 }
 
 /// A step in which a message arrives.
-struct Delivery<'a> {
-    model: &'a ClusterModel,
-    packet: Packet,
-    before: &'a State,
-    after: &'a State,
+pub struct Delivery<'a, S: Checked = Transcript> {
+    pub(crate) model: &'a ClusterModel<S>,
+    pub(crate) packet: Packet<S>,
+    before: &'a State<S>,
+    pub(crate) after: &'a State<S>,
 }
 
-impl Delivery<'_> {
-    fn unanswered(&self) -> Option<Unanswered> {
-        let at = usize::from(self.packet.dst);
-        let replica = ReplicaId(at as u16);
-        let responds = |id| self.has_sent(|sent| responds_to(&sent.msg.0) == Some(id));
-
-        match (&*self.after.actor_states[at], &self.packet.msg.0) {
-            (ActorState::Replica(state), &Message::Update(Update { id, op, .. })) => {
-                // The client has declared that it no longer waits for a finished request.
-                let is_done = responds(id) || state.durable.known(id).finished;
-                (!is_done).then_some(Unanswered::Update { replica, id, update: op })
-            }
-            (ActorState::Replica(state), &Message::Query { id, .. }) => {
-                let is_done = responds(id) || state.causal.waiting.contains_key(&id);
-                (!is_done).then_some(Unanswered::Query { replica, id })
-            }
-            (ActorState::Replica(_), _) => None,
-            (ActorState::Client(state), _) => self.unanswered_at_client(&state.front_end),
-        }
-    }
-
-    fn unanswered_at_client(&self, front_end: &FrontEndState<Transcript>) -> Option<Unanswered> {
-        let client = self.model.client_id(self.packet.dst);
-        if front_end.in_flight.is_empty() && !front_end.outbox.is_empty() {
-            return Some(Unanswered::Queue { client });
-        }
-
-        let message = &self.packet.msg.0;
-        let id = responds_to(message)?;
-        if id.client != client || !front_end.in_flight.contains_key(&id.serial.number) {
-            return None;
-        }
-        match message {
-            Message::QueryReply { answer, .. } => {
-                Some(Unanswered::Answer { id, updates: Updates::of(answer) })
-            }
-            _ => Some(Unanswered::Reply { id }),
-        }
-    }
-
+impl<S: Checked> Delivery<'_, S> {
     /// Returns `false` if the step brings every exchange of messages closer to its end. That is so if a
     /// client sends only the next requests of its script, and if each message that a replica sends comes
     /// later in this order than the one that it has received: requests, pulls, gossip, responses.
@@ -197,33 +170,63 @@ impl Delivery<'_> {
             if unsent_after != unsent_before {
                 return unsent_after > unsent_before;
             }
-            return has_chosen || self.has_sent(|_| true);
+            return (has_chosen || self.has_sent(|_| true)) && !self.moves_on_after_refusal();
         }
         if !model.is_replica(packet.src) {
             return false;
         }
 
-        let is_step_back =
-            |sent: &Packet| model.is_replica(sent.dst) && (is_gossip(packet) || !is_gossip(sent));
+        let is_step_back = |sent: &Packet<S>| {
+            model.is_replica(sent.dst) && (is_gossip(packet) || !is_gossip(sent))
+        };
         has_chosen || self.has_sent(is_step_back)
+    }
+
+    /// Returns whether a read-only replica has refused an update, and its client has only sent that on: to a
+    /// replica that takes updates, or else to the next one in turn, which leads to such a replica too.
+    fn moves_on_after_refusal(&self) -> bool {
+        let Self { model, packet, before, after } = self;
+        let is_refusal = matches!(packet.msg.0, Message::Refused { reason: Refusal::ReadOnly, .. });
+        if !is_refusal || !model.is_read_only(packet.src) {
+            return false;
+        }
+
+        let at = usize::from(packet.dst);
+        let contact = |state: &State<S>| match &*state.actor_states[at] {
+            ActorState::Client(client) => client.front_end.contact.index(),
+            ActorState::Replica(_) => unreachable!("a client has got the refusal"),
+        };
+        let next = (contact(before) + 1) % usize::from(model.cluster.replicas);
+        let is_dead_end = |to: Id| {
+            let is_in_turn = contact(after) == next && usize::from(to) == next;
+            !model.is_replica(to) || (model.is_read_only(to) && !is_in_turn)
+        };
+
+        let mut choices = after.random_choices[at].map.values().flatten();
+        let may_choose_read_only = choices.any(|(index, message)| {
+            matches!(message.0, Message::Update(_)) && model.is_read_only(Id::from(*index))
+        });
+        let sent = (after.network.len() + 1).saturating_sub(before.network.len());
+        sent <= 1 && !may_choose_read_only && !self.has_sent(|sent| is_dead_end(sent.dst))
     }
 
     /// Returns whether the step has sent a message of this kind. An equal one can be in flight already, so
     /// this counts them.
-    fn has_sent(&self, is_wanted: impl Fn(&Packet) -> bool) -> bool {
+    pub(crate) fn has_sent(&self, is_wanted: impl Fn(&Packet<S>) -> bool) -> bool {
         let count = |state| in_flight(state).filter(|packet| is_wanted(packet)).count();
         let delivered = usize::from(is_wanted(&self.packet));
         count(self.after) + delivered > count(self.before)
     }
 }
 
-/// Returns the identifier of a client's request. The clients of a model never restart.
-pub(crate) fn request_id(client: ClientId, number: u64) -> RequestId {
-    RequestId { client, serial: Serial { incarnation: 0, number } }
+/// Returns whether a lost query is the request for which a client's timer runs. The incarnation does not
+/// matter, because a client restarts only after all responses.
+fn is_request(lost: RequestId, client: ClientId, number: u64) -> bool {
+    lost.client == client && lost.serial.number == number
 }
 
 /// Returns the request that a message completes.
-pub(crate) fn responds_to(message: &Message<Transcript>) -> Option<RequestId> {
+pub(crate) fn responds_to<S: Service>(message: &Message<S>) -> Option<RequestId> {
     match message {
         Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => Some(*id),
         _ => None,
@@ -231,7 +234,7 @@ pub(crate) fn responds_to(message: &Message<Transcript>) -> Option<RequestId> {
 }
 
 /// Returns the number of lines of a client's script that have not left its front end.
-fn unsent_lines(model: &ClusterModel, state: &State, client: Id) -> usize {
+fn unsent_lines<S: Checked>(model: &ClusterModel<S>, state: &State<S>, client: Id) -> usize {
     let index = usize::from(client);
     match (&model.system.actors[index].role, &*state.actor_states[index]) {
         (Role::Client { script, .. }, ActorState::Client(client)) => {

@@ -11,13 +11,15 @@
 //! 4. [`search`] runs the checker, and returns a [`counterexample`] if there is one.
 //! 5. [`seeded_bugs`] has deliberate bugs, which show that the properties can fail.
 //!
-//! [`script`] parses the requests of the clients, and [`Transcript`] is the service that the models
-//! replicate. `causality.rs` works out what each client has seen, `availability.rs` judges who may wait, and
-//! [`invariants`] judges pairs of actors. `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it
-//! fails. [`history`] keeps the books of a run, and [`validation`] and [`assumptions`] notice an edit that
-//! would mislead a search. [`memory`] tells a search when to give up, and [`test_cluster`] serves tests that
-//! deliver messages by hand. [`compact`] and [`folded`] are faster forms of the same model, for the programs
-//! and for a cluster from the command line.
+//! [`script`] parses the requests of the clients. [`Transcript`] is the service that the models replicate,
+//! and a service of your own takes its place by implementing [`Checked`].
+//!
+//! `clients.rs` tells how far each client has come, and `causality.rs` what it has seen. `availability.rs`
+//! judges who may wait, [`invariants`] judges pairs of actors, and [`judge`] applies all properties to a
+//! state. `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it fails. [`history`] keeps the books
+//! of a run, and [`validation`] and [`assumptions`] notice an edit that would mislead a search. [`memory`]
+//! tells a search when to give up, and [`test_cluster`] serves tests that deliver messages by hand.
+//! [`compact`] and [`folded`] are faster forms of the same model.
 //!
 //! The models of consensus, reconfiguration and the store are in `models/large/catalogue`, and their
 //! properties are listed in its `src/properties/mod.rs`.
@@ -25,6 +27,8 @@
 pub mod assumptions;
 mod availability;
 mod causality;
+mod checked;
+mod clients;
 pub mod clusters;
 pub mod compact;
 pub mod counterexample;
@@ -33,6 +37,7 @@ mod fair_run;
 pub mod folded;
 pub mod history;
 pub mod invariants;
+pub mod judge;
 pub mod memory;
 pub mod model;
 pub mod own_properties;
@@ -46,4 +51,5 @@ mod transcript;
 pub mod validation;
 pub mod witnesses;
 
+pub use checked::Checked;
 pub use transcript::{Repeats, Transcript};

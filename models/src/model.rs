@@ -10,23 +10,25 @@
 //! request of a second client is on its way.
 
 use crate::{
-    Transcript,
+    Checked, Transcript,
     assumptions::Assumptions,
     clusters::{Cluster, Feature},
     fair_run::LastRun,
     folded::Doubt,
     history::{self, History},
     invariants::Invariant,
-    own_properties, properties, script,
+    judge::{self, BuiltIn, NoPanic},
+    properties::{self, Textbook},
     seeded_bugs::Variant,
     transcript::Repeats,
+    witnesses,
 };
 use chinwag_proto::{
     Message, Timer,
-    actor::{ActorState, GossipActor, Role, Sortable},
-    causal::ClientId,
-    node::ReplicaState,
-    service::panic_message,
+    actor::{ActorState, GossipActor, Line, Role, Sortable},
+    causal::{ClientId, ReplicaId},
+    node::{DurableState, ReplicaState},
+    service::{Request, panic_message},
 };
 use stateright::{
     Model, Property,
@@ -55,26 +57,32 @@ const SAMPLE_INTERVAL: usize = 127;
 const REPETITIONS: usize = 20;
 
 /// The states of all actors, their timers, and the messages in flight.
-pub type State = ActorModelState<GossipActor<Transcript>, History>;
+pub type State<S = Transcript> = ActorModelState<GossipActor<S>, History>;
 
 /// One step: a message arrives or is lost, a timer fires, a client chooses a replica, or a replica crashes or
 /// recovers.
-pub type Action = ActorModelAction<Sortable<Transcript>, Timer, (usize, Sortable<Transcript>)>;
+pub type Action<S = Transcript> = ActorModelAction<Sortable<S>, Timer, (usize, Sortable<S>)>;
 
 /// A message with its sender and its receiver.
-pub type Packet = Envelope<Sortable<Transcript>>;
+pub type Packet<S = Transcript> = Envelope<Sortable<S>>;
 
-/// The stateright model of a [`Cluster`].
+/// The stateright model of a [`Cluster`] that replicates the service `S`.
 #[derive(Clone)]
-pub struct ClusterModel {
+pub struct ClusterModel<S: Checked = Transcript> {
     /// The requests, faults and bounds.
     pub cluster: Cluster,
     /// The actors and their network, which reorders and loses messages.
-    pub system: ActorModel<GossipActor<Transcript>, (), History>,
-    /// The reader's properties, from [`own_properties::all`].
+    pub system: ActorModel<GossipActor<S>, (), History>,
+    /// The built-in properties.
+    pub built_in: &'static dyn BuiltIn<S>,
+    /// The built-in properties and the witnesses, in the form that stateright checks.
+    pub built_in_properties: Vec<Property<Self>>,
+    /// The names of the witnesses.
+    pub witnesses: Vec<&'static str>,
+    /// The reader's properties, from [`Checked::properties`].
     pub own_properties: Vec<Property<Self>>,
-    /// The reader's invariants, from [`own_properties::invariants`].
-    pub invariants: Vec<Invariant>,
+    /// The reader's invariants, from [`Checked::invariants`].
+    pub invariants: Vec<Invariant<S>>,
     /// The names of the liveness properties that are not judged, because they are known to fail.
     pub waived: Vec<&'static str>,
     /// A search gives up after trying this number of steps, because a bug can make a model infinite.
@@ -82,14 +90,14 @@ pub struct ClusterModel {
     /// The forms of the model that a search uses.
     pub form: Form,
     /// The progress of the search, which all clones of this model share.
-    pub progress: Arc<Progress>,
+    pub progress: Arc<Progress<S>>,
     /// The writes of the scripts that repeat an operation.
     pub repeats: Repeats,
     /// Stateright's default of `within_boundary`, to tell whether a reader has replaced it.
-    pub no_boundary: fn(&(), &State) -> bool,
+    pub no_boundary: fn(&(), &State<S>) -> bool,
 }
 
-/// A way to search a model. Only the plain form looks for the witness.
+/// A way to search a model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Form {
     /// Stateright visits each state of [`ClusterModel`] itself.
@@ -105,7 +113,7 @@ pub enum Form {
 
 /// What a search has done and learnt so far. Another thread can watch its counters.
 #[derive(Default)]
-pub struct Progress {
+pub struct Progress<S: Checked> {
     /// The number of different states that the search has reached.
     pub states: AtomicUsize,
     /// The number of calls of [`Model::next_state`]. It stands still if a handler never returns.
@@ -123,42 +131,71 @@ pub struct Progress {
     /// Whether the search also tries the runs in which a response arrives late. See `is_urgent`.
     pub delays_responses: AtomicBool,
     /// The edits of the protocol that would mislead the search.
-    pub assumptions: Assumptions,
-    pub(crate) last_run: LastRun,
+    pub assumptions: Assumptions<S>,
+    pub(crate) last_run: LastRun<S>,
 }
 
 impl ClusterModel {
-    /// Creates the model of a cluster that runs this variant of the protocol.
+    /// Creates the model of a cluster that runs this variant of the protocol, with the textbook's guarantees.
     pub fn new(cluster: Cluster, variant: Variant) -> Self {
+        let mut model = Self::of_service(cluster);
+
+        let witness = cluster.witness;
+        let mut all = properties::for_stateright();
+        all.push(Property::sometimes(witness.name, witness.occurs));
+        model.built_in = &Textbook;
+        model.built_in_properties = all;
+        model.witnesses = vec![witness.name];
+
+        // With equal writes, a value lists other numbers than the records have, which would mislead a
+        // reader's property.
+        model.repeats = cluster.repeats();
+        if model.repeats != Repeats::default() {
+            model.own_properties.clear();
+            model.invariants.clear();
+        }
+
+        for actor in &mut model.system.actors {
+            actor.steps = Arc::new(variant.driver);
+            if let Role::Replica { node, initial } = &mut actor.role {
+                *node = node.clone().with_rules(variant.rules);
+                Arc::make_mut(initial).causal.value.data.1 = model.repeats;
+            }
+        }
+        model
+    }
+}
+
+impl<S: Checked> ClusterModel<S> {
+    /// Creates the model of a cluster with the properties of its service, and the witnesses of any service.
+    pub fn of_service(cluster: Cluster) -> Self {
         let empty = ActorModel::new((), History::new(&cluster));
         let no_boundary = empty.within_boundary;
         // ANCHOR: actor_model
         let system = empty
-            .actors(cluster.actors(variant))
+            .actors(cluster.actors())
             .init_network(Network::new_unordered_nonduplicating([]))
             .lossy_network(LossyNetwork::Yes)
             .max_crashes(cluster.has_crashes().into());
         // ANCHOR_END: actor_model
 
-        // With equal writes, a value lists other numbers than the records have, which would mislead a
-        // reader's property.
-        let repeats = Repeats::of(&cluster.scripts());
-        let (own_properties, invariants) = if repeats == Repeats::default() {
-            (own_properties::all(), own_properties::invariants())
-        } else {
-            (Vec::new(), Vec::new())
-        };
+        let witnesses = witnesses::of_service();
+        let mut built_in_properties = vec![NoPanic::for_stateright()];
+        built_in_properties.extend(witnesses.map(|one| Property::sometimes(one.name, one.occurs)));
 
         Self {
             cluster,
             system,
-            own_properties,
-            invariants,
+            built_in: &NoPanic,
+            built_in_properties,
+            witnesses: witnesses.map(|one| one.name).into(),
+            own_properties: S::properties(),
+            invariants: S::invariants(),
             waived: Vec::new(),
             steps_max: STEPS_MAX,
             form: Form::Plain,
             progress: Arc::default(),
-            repeats,
+            repeats: Repeats::default(),
             no_boundary,
         }
     }
@@ -182,6 +219,10 @@ impl ClusterModel {
         usize::from(id) < self.cluster.replicas.into()
     }
 
+    pub(crate) fn is_read_only(&self, id: Id) -> bool {
+        self.is_replica(id) && usize::from(id) >= self.cluster.writable().len()
+    }
+
     /// Returns the client that an actor is.
     pub(crate) fn client_id(&self, id: Id) -> ClientId {
         ClientId(usize::from(id).saturating_sub(self.cluster.replicas.into()) as u64)
@@ -189,7 +230,7 @@ impl ClusterModel {
 
     /// Formats a message, and marks a fragment of gossip. The last fragment differs from the others only in
     /// that no more follows, so it looks like a whole message.
-    fn format_message(&self, Sortable(message): &Sortable<Transcript>) -> String {
+    fn format_message(&self, Sortable(message): &Sortable<S>) -> String {
         if let Message::Gossip(gossip) = message
             && self.cluster.has(Feature::Fragments)
             && !gossip.log.is_empty()
@@ -204,7 +245,7 @@ impl ClusterModel {
         &self,
         history: &History,
         gossip_in_flight: usize,
-        action: &Action,
+        action: &Action<S>,
     ) -> bool {
         match action {
             Action::Timeout(id, Timer::Retry { number }) => {
@@ -232,7 +273,7 @@ impl ClusterModel {
     ///
     /// This skips the states in which other actors move while a response is on its way. The built-in
     /// properties cannot tell, but a reader's own one can, so the search then delays responses too.
-    pub(crate) fn is_urgent(&self, action: &Action) -> bool {
+    pub(crate) fn is_urgent(&self, action: &Action<S>) -> bool {
         match action {
             Action::Recover(_) | Action::SelectRandom { .. } => true,
             Action::Deliver { dst, .. } => self.awaits_single_responses(*dst),
@@ -248,28 +289,36 @@ impl ClusterModel {
             return false;
         };
 
+        let is_sequential = |line: &Line<S>| match line {
+            Line::Send { request, .. } => matches!(request, Request::Update(_) | Request::Query(_)),
+            Line::Restart => true,
+            Line::Listen => false,
+        };
+
+        // A refusal by a read-only replica is a further message.
         !self.progress.delays_responses.load(Relaxed)
+            && !self.cluster.has(Feature::ReadOnly)
             && self.cluster.retries == 0
             && front_end.copies == 1
-            && script.iter().all(script::is_write_or_read)
+            && script.iter().all(is_sequential)
     }
 
     /// Lets the actors perform an action. Returns `None` if it has no effect.
-    fn perform(&self, state: &State, action: &Action) -> Option<State> {
+    fn perform(&self, state: &State<S>, action: &Action<S>) -> Option<State<S>> {
         let next = self.system.next_state(state, action.clone());
         let Action::Deliver { src, dst, msg } = action else { return next };
         let packet = || Packet { src: *src, dst: *dst, msg: msg.clone() };
 
         let next = next.unwrap_or_else(|| self.consume_ignored(state, packet()));
         if self.is_urgent(action) {
-            self.progress.assumptions.check_response(state, &packet(), &next);
+            self.progress.assumptions.check_response(self.client_id(*dst), state, &packet(), &next);
         }
         Some(next)
     }
 
     /// Completes the delivery of a message that its receiver ignores. Stateright would leave it in the
     /// network, and would not record it in the history.
-    fn consume_ignored(&self, state: &State, packet: Packet) -> State {
+    fn consume_ignored(&self, state: &State<S>, packet: Packet<S>) -> State<S> {
         let Packet { src, dst, msg } = &packet;
         let arrival = Envelope { src: *src, dst: *dst, msg };
         let history = (self.system.record_msg_in)(&(), &state.history, arrival);
@@ -283,7 +332,7 @@ impl ClusterModel {
     }
 
     /// Looks for edits that would mislead the search, in a step that has had this result.
-    fn sample(&self, state: &State, action: &Action, next: Option<&State>) {
+    fn sample(&self, state: &State<S>, action: &Action<S>, next: Option<&State<S>>) {
         let assumptions = &self.progress.assumptions;
         if let Some(next) = next {
             assumptions.compare_hashes(next);
@@ -298,15 +347,15 @@ impl ClusterModel {
     }
 }
 
-impl Model for ClusterModel {
-    type State = State;
-    type Action = Action;
+impl<S: Checked> Model for ClusterModel<S> {
+    type State = State<S>;
+    type Action = Action<S>;
 
-    fn init_states(&self) -> Vec<State> {
+    fn init_states(&self) -> Vec<State<S>> {
         self.system.init_states()
     }
 
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
+    fn actions(&self, state: &State<S>, actions: &mut Vec<Action<S>>) {
         if state.history.panic.is_some() {
             return;
         }
@@ -322,7 +371,7 @@ impl Model for ClusterModel {
         }
     }
 
-    fn next_state(&self, state: &State, action: Action) -> Option<State> {
+    fn next_state(&self, state: &State<S>, action: Action<S>) -> Option<State<S>> {
         let calls = self.progress.calls.fetch_add(1, Relaxed);
 
         // Turn a handler's panic into a state, so that the checker can show the run that leads to it.
@@ -330,6 +379,9 @@ impl Model for ClusterModel {
             let next = self.perform(state, &action);
             if calls < SAMPLED_STEPS || calls.is_multiple_of(SAMPLE_INTERVAL) {
                 self.sample(state, &action, next.as_ref());
+            }
+            if let Some(next) = &next {
+                self.progress.assumptions.check_encoding(state, next);
             }
             next
         });
@@ -347,13 +399,10 @@ impl Model for ClusterModel {
     }
 
     fn properties(&self) -> Vec<Property<Self>> {
-        let witness = self.cluster.witness;
-        let mut all = properties::for_stateright(self);
-        all.push(Property::sometimes(witness.name, witness.occurs));
-        all
+        [self.built_in_properties.clone(), judge::own_for_stateright(self)].concat()
     }
 
-    fn format_action(&self, action: &Action) -> String {
+    fn format_action(&self, action: &Action<S>) -> String {
         match action {
             Action::Deliver { src, dst, msg } => {
                 let message = self.format_message(msg);
@@ -375,21 +424,28 @@ impl Model for ClusterModel {
 
 /// Returns the state of the replica with this index. Panics if the model has no such replica.
 #[track_caller]
-pub fn replica_state(state: &State, index: usize) -> &ReplicaState<Transcript> {
+pub fn replica_state<S: Checked>(state: &State<S>, index: usize) -> &ReplicaState<S> {
     match state.actor_states.get(index).map(|actor| &**actor) {
         Some(ActorState::Replica(replica)) => replica,
         Some(ActorState::Client(_)) | None => panic!("this model has no replica rm{index}"),
     }
 }
 
+/// Returns the durable state of each replica.
+pub fn replicas<S: Checked>(
+    state: &State<S>,
+) -> impl Iterator<Item = (ReplicaId, &DurableState<S>)> {
+    (0..).map(ReplicaId).zip(state.actor_states.iter().filter_map(|actor| actor.replica()))
+}
+
 /// Returns each copy of each message in the network.
-pub fn in_flight(state: &State) -> impl Iterator<Item = &Packet> {
+pub fn in_flight<S: Checked>(state: &State<S>) -> impl Iterator<Item = &Packet<S>> {
     let Network::UnorderedNonDuplicating(messages) = &state.network else {
         unreachable!("`validation::validate` demands this network")
     };
     messages.iter().flat_map(|(envelope, &copies)| iter::repeat_n(envelope, copies))
 }
 
-pub(crate) fn is_gossip(packet: &Packet) -> bool {
+pub(crate) fn is_gossip<S: Checked>(packet: &Packet<S>) -> bool {
     matches!(packet.msg.0, Message::Gossip(_))
 }

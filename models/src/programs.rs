@@ -4,17 +4,23 @@
 //! A program is a sequence of writes and reads that is divided among the clients. Its requests name no
 //! replica, so the search tries each of them. A *scope* is the set of all programs up to a number of
 //! requests, for one number of replicas and one mix of features.
+//!
+//! Programs that differ only in the names of their clients are all searched. The protocol sorts its tables by
+//! client, so a mistake can depend on which of two has the lower number.
 
 use crate::{
     clusters::{Cluster, Feature},
     witnesses,
 };
 use Feature::{
-    Batches, Copies, Crashes, ForgedTimestamp, Fragments, Home, LargeCounts, Pulls, Relays,
-    RepeatedCrashes, Ring,
+    Batches, Copies, Crashes, ForgedTimestamp, Fragments, Home, LargeCounts, Pulls, ReadOnly,
+    Relays, RepeatedCrashes, Ring,
 };
-use Variety::{EqualWrites, Independent, Tell};
-use std::{cmp::Reverse, collections::BTreeSet, fmt};
+use Variety::{EqualWrites, Independent, Restart, Tell};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
 
 /// The name of each cluster that this module makes.
 pub const NAME: &str = "a program";
@@ -28,6 +34,9 @@ pub const SIZE_MAX: usize = 7;
 /// The bound with which the compact form looks for a run after a doubt. Two messages can overtake each other.
 const GOSSIP_IN_FLIGHT: usize = 2;
 
+/// The [`Scope::clients`] of a scope that divides its requests among the clients in every way.
+pub const ANY: usize = usize::MAX;
+
 /// All programs up to a number of requests, in one kind of cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
@@ -35,8 +44,8 @@ pub struct Scope {
     pub replicas: u16,
     /// The number of requests in the longest programs.
     pub requests: usize,
-    /// How many requests the scope stays behind a raised size, because its programs take longer.
-    pub lag: usize,
+    /// The highest number of clients, or [`ANY`].
+    pub clients: usize,
     /// How many timeouts the clients may have in total.
     pub retries: u8,
     /// The settings and faults of the cluster.
@@ -55,41 +64,77 @@ pub enum Variety {
     Tell,
     /// All writes have the same operation.
     EqualWrites,
+    /// One client can restart, between any two words of its script.
+    Restart,
 }
 
-/// The scopes at the default size. Together they may take about as long as the models.
+/// The scopes at the default size.
 ///
 /// Every two features meet in one of them, unless they contradict each other. The two kinds of crashes count
 /// as one feature, and `one-way-links` needs no scope, because it only takes runs away. A feature can also
 /// hide a mistake, as `fragments` hides those in long messages, so the longer programs have few of them.
+///
+/// A duplicate needs room: its update is retried, a second update acknowledges it, and a third one lets that
+/// record leave the log. So retries also meet pulls in the longest programs, for the price of a single client.
 #[rustfmt::skip]
 const SCOPES: &[Scope] = &[
-    Scope { replicas: 2, requests: 4, lag: 0, retries: 0, varieties: &[], features: &[] },
-    Scope { replicas: 3, requests: 3, lag: 2, retries: 0, varieties: &[], features: &[] },
-    Scope { replicas: 2, requests: 3, lag: 2, retries: 1, varieties: &[EqualWrites], features: &[Fragments] },
-    Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: &[], features: &[Crashes, Pulls, Relays, Batches] },
-    Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: &[], features: &[Copies, Home] },
-    Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: &[Independent, Tell], features: &[] },
-    Scope { replicas: 2, requests: 3, lag: 2, retries: 0, varieties: ALL_VARIETIES, features: &[ForgedTimestamp, Crashes, Pulls, Batches, Fragments, Home] },
-    Scope { replicas: 1, requests: 3, lag: 1, retries: 1, varieties: &[], features: &[Crashes] },
-    Scope { replicas: 2, requests: 2, lag: 3, retries: 1, varieties: ALL_VARIETIES, features: &[Crashes, Pulls, Relays, Batches, Home, LargeCounts] },
-    Scope { replicas: 2, requests: 2, lag: 3, retries: 0, varieties: ALL_VARIETIES, features: &[Copies, Pulls, Batches, Fragments, LargeCounts] },
-    Scope { replicas: 3, requests: 2, lag: 3, retries: 0, varieties: ALL_VARIETIES, features: &[Ring, Relays, Pulls, Batches, Home, LargeCounts] },
-    Scope { replicas: 3, requests: 2, lag: 3, retries: 0, varieties: &[], features: &[Ring, Relays, ForgedTimestamp] },
-    Scope { replicas: 2, requests: 1, lag: 3, retries: 1, varieties: &[], features: &[RepeatedCrashes, Copies, Home] },
-    Scope { replicas: 3, requests: 1, lag: 3, retries: 1, varieties: &[], features: &[Ring, Relays, Fragments, Home] },
-    Scope { replicas: 3, requests: 1, lag: 4, retries: 0, varieties: &[], features: &[Ring, Relays, Crashes, Copies, Home] },
+    Scope { replicas: 2, requests: 4, clients: ANY, retries: 0, varieties: &[], features: &[] },
+    Scope { replicas: 2, requests: 4, clients: 1, retries: 1, varieties: &[], features: &[Pulls] },
+    Scope { replicas: 3, requests: 3, clients: ANY, retries: 0, varieties: &[], features: &[] },
+    Scope { replicas: 2, requests: 3, clients: ANY, retries: 1, varieties: &[EqualWrites, Restart], features: &[Fragments] },
+    Scope { replicas: 2, requests: 3, clients: ANY, retries: 0, varieties: &[], features: &[Crashes, Pulls, Relays, Batches] },
+    Scope { replicas: 2, requests: 3, clients: ANY, retries: 0, varieties: &[], features: &[Copies, Home] },
+    Scope { replicas: 2, requests: 3, clients: ANY, retries: 0, varieties: &[Independent, Tell], features: &[] },
+    Scope { replicas: 2, requests: 3, clients: ANY, retries: 0, varieties: ALL_VARIETIES, features: &[ForgedTimestamp, Crashes, Pulls, Batches, Fragments, Home] },
+    Scope { replicas: 1, requests: 3, clients: ANY, retries: 1, varieties: &[], features: &[Crashes] },
+    Scope { replicas: 2, requests: 2, clients: ANY, retries: 1, varieties: ALL_VARIETIES, features: &[Crashes, Pulls, Relays, Batches, Home, LargeCounts] },
+    Scope { replicas: 2, requests: 2, clients: ANY, retries: 0, varieties: ALL_VARIETIES, features: &[Copies, Pulls, Batches, Fragments, LargeCounts] },
+    Scope { replicas: 2, requests: 2, clients: ANY, retries: 1, varieties: ALL_VARIETIES, features: &[ReadOnly, Crashes, Pulls, Batches, Fragments, Home, LargeCounts] },
+    Scope { replicas: 3, requests: 2, clients: ANY, retries: 0, varieties: ALL_VARIETIES, features: &[Ring, Relays, Pulls, Batches, Home, LargeCounts] },
+    Scope { replicas: 3, requests: 2, clients: ANY, retries: 0, varieties: &[], features: &[Ring, Relays, ForgedTimestamp] },
+    Scope { replicas: 3, requests: 2, clients: ANY, retries: 0, varieties: &[], features: &[ReadOnly, Ring, Relays, ForgedTimestamp] },
+    Scope { replicas: 2, requests: 2, clients: ANY, retries: 0, varieties: &[], features: &[ReadOnly, Copies, Home] },
+    Scope { replicas: 2, requests: 1, clients: ANY, retries: 1, varieties: &[], features: &[RepeatedCrashes, Copies, Home] },
+    Scope { replicas: 3, requests: 1, clients: ANY, retries: 1, varieties: &[], features: &[Ring, Relays, Fragments, Home] },
+    Scope { replicas: 3, requests: 1, clients: ANY, retries: 0, varieties: &[], features: &[Ring, Relays, Crashes, Copies, Home] },
 ];
 
-const ALL_VARIETIES: &[Variety] = &[Independent, Tell, EqualWrites];
+const ALL_VARIETIES: &[Variety] = &[Independent, Tell, EqualWrites, Restart];
 
-/// Returns the scopes for a size, which no program exceeds.
+/// Returns the scopes for a size, which no program exceeds. Each request beyond [`SIZE`] raises every scope.
 pub fn scopes(size: usize) -> Vec<Scope> {
     let resized = |scope: &Scope| {
-        let raised = scope.requests.max(size.saturating_sub(scope.lag));
-        Scope { requests: raised.min(size), ..*scope }
+        let requests = (scope.requests + size.saturating_sub(SIZE)).min(size);
+        Scope { requests, ..*scope }
     };
     SCOPES.iter().map(resized).collect()
+}
+
+/// Returns the highest number of requests up to which these scopes have all programs with any two features.
+/// Returns `None` if two features that meet at the default size do not meet in them.
+pub fn size_of_pairs(searched: &[Scope]) -> Option<usize> {
+    let sizes = pairs(searched);
+    pairs(SCOPES).keys().map(|pair| sizes.get(pair).copied()).min()?
+}
+
+/// Returns the names of each two features that meet in a program, with the requests of their largest scope.
+/// Retries and varieties count as features.
+pub fn pairs(scopes: &[Scope]) -> BTreeMap<[&'static str; 2], usize> {
+    let mut sizes = BTreeMap::new();
+
+    for scope in scopes.iter().filter(|scope| scope.clients == ANY) {
+        let mixes =
+            BTreeSet::from_iter(scope.words().iter().map(|program| scope.features_in(program)));
+        for mix in mixes {
+            for (index, &b) in mix.iter().enumerate() {
+                for &a in &mix[..index] {
+                    let size = sizes.entry([a.min(b), a.max(b)]).or_default();
+                    *size = scope.requests.max(*size);
+                }
+            }
+        }
+    }
+    sizes
 }
 
 /// Returns the programs of these scopes, those with the fewest requests first, and then those with the fewest
@@ -113,6 +158,7 @@ enum Word {
     Read,
     Tell { to: usize },
     Listen,
+    Restart,
 }
 
 /// The words of each client.
@@ -121,7 +167,10 @@ type Program = Vec<Vec<Word>>;
 impl Scope {
     /// Returns whether the scope has no retries, features or varieties.
     pub fn is_plain(&self) -> bool {
-        self.retries == 0 && self.features.is_empty() && self.varieties.is_empty()
+        self.clients == ANY
+            && self.retries == 0
+            && self.features.is_empty()
+            && self.varieties.is_empty()
     }
 
     /// Returns the same scope with a number of its own for each write, unless it has that already.
@@ -131,44 +180,53 @@ impl Scope {
         (varieties != self.varieties).then(|| Self { varieties: varieties.leak(), ..*self })
     }
 
-    /// Returns each program of the scope. Of those that differ only in the names of clients, it returns the
-    /// one with the longest scripts first.
+    /// Returns each program of the scope.
     pub fn programs(&self) -> Vec<Cluster> {
+        self.words().iter().map(|program| self.cluster(program)).collect()
+    }
+
+    /// Returns each program of the scope, unless even the correct protocol would leave a client waiting.
+    fn words(&self) -> Vec<Program> {
         let mut words = vec![Word::Write, Word::Read];
         if self.varieties.contains(&Independent) {
             words.push(Word::Independent);
         }
 
-        // A client with a role of its own keeps its name: the forger comes first, then the two that talk.
-        let forgers = usize::from(self.features.contains(&ForgedTimestamp));
-        let mut programs = Vec::new();
-        for program in (1..=self.requests).flat_map(|requests| divisions(&words, requests)) {
-            if self.varieties.contains(&Tell) && is_sorted_from(&program, forgers + 2) {
-                programs.extend(with_message(&program, forgers));
-            }
-            if is_sorted_from(&program, forgers) {
-                programs.push(program);
-            }
+        let mut programs =
+            Vec::from_iter((1..=self.requests).flat_map(|requests| divisions(&words, requests)));
+        programs.retain(|program| program.len() <= self.clients);
+
+        // The forger is fe0, and talks to nobody.
+        let is_forged = self.features.contains(&ForgedTimestamp);
+        if self.varieties.contains(&Tell) {
+            let talking =
+                programs.iter().flat_map(|program| with_message(program, is_forged.into()));
+            programs.extend(Vec::from_iter(talking));
         }
-        programs.iter().filter_map(|program| self.cluster(program)).collect()
+        if self.varieties.contains(&Restart) {
+            programs.extend(Vec::from_iter(programs.iter().flat_map(with_restart)));
+        }
+        programs.retain(|program| !is_forged || first_writer(program).is_some());
+        programs
     }
 
-    /// Returns the cluster that runs a program, unless even the correct protocol would leave a client
-    /// waiting.
-    fn cluster(&self, program: &Program) -> Option<Cluster> {
+    /// Returns the cluster that runs a program.
+    fn cluster(&self, program: &Program) -> Cluster {
         let mut scripts = self.spell(program);
 
         // The forged claim must come true without the forger: another client begins with a write at rm0.
         if self.features.contains(&ForgedTimestamp) {
-            let begins_with_write = |client: &usize| program[*client][0].is_write();
-            let writer = (1..program.len()).find(begins_with_write)?;
+            let writer = first_writer(program).expect("the scope has only such programs");
             scripts[writer][0] += "@rm0";
-            scripts[0].iter_mut().for_each(|word| *word += "@rm1");
+            scripts[0]
+                .iter_mut()
+                .filter(|word| *word != "restart")
+                .for_each(|word| *word += "@rm1");
         }
 
         // A `Cluster` borrows its lists for the whole process, because the models are constants.
         let clients = scripts.iter().map(|words| &*words.join(" ").leak());
-        Some(Cluster {
+        Cluster {
             name: NAME,
             witness: witnesses::SERVED_REQUEST,
             replicas: self.replicas,
@@ -176,7 +234,25 @@ impl Scope {
             gossip_in_flight: GOSSIP_IN_FLIGHT,
             retries: self.retries,
             features: self.features,
-        })
+        }
+    }
+
+    /// Returns the names of the retries, the features and the varieties that a program of this scope has.
+    fn features_in(&self, program: &Program) -> Vec<&'static str> {
+        let mut names = Vec::from_iter((self.retries > 0).then_some("retries"));
+        for &feature in self.features {
+            names.push(if feature == RepeatedCrashes { Crashes } else { feature }.name());
+        }
+
+        let words = program.concat();
+        let occurs = |variety: &&Variety| match variety {
+            Independent => words.contains(&Word::Independent),
+            Tell => words.contains(&Word::Listen),
+            EqualWrites => words.iter().filter(|word| word.is_write()).count() > 1,
+            Restart => words.contains(&Word::Restart),
+        };
+        names.extend(self.varieties.iter().filter(occurs).map(|variety| variety.name()));
+        names
     }
 
     /// Writes a program in the notation of `script.rs`.
@@ -191,23 +267,37 @@ impl Scope {
                 Word::Read => "read".into(),
                 Word::Tell { to } => format!("tell:{to}"),
                 Word::Listen => "listen".into(),
+                Word::Restart => "restart".into(),
             }
         };
         program.iter().map(|script| script.iter().map(&mut spell_word).collect()).collect()
     }
 }
 
-/// Lists the retries, the features and the varieties of the scope.
+/// Lists the limit on the clients, the retries, the features and the varieties of the scope.
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut names = Vec::from_iter((self.retries > 0).then_some("retries"));
         names.extend(self.features.iter().map(|feature| feature.name()));
-        names.extend(self.varieties.iter().map(|variety| match variety {
+        names.extend(self.varieties.iter().map(|variety| variety.name()));
+        f.write_str(&names.join(", "))?;
+
+        match self.clients {
+            ANY => Ok(()),
+            1 => f.write_str(" (one client)"),
+            clients => write!(f, " (up to {clients} clients)"),
+        }
+    }
+}
+
+impl Variety {
+    fn name(self) -> &'static str {
+        match self {
             Independent => "independent",
             Tell => "tell",
             EqualWrites => "equal writes",
-        }));
-        f.write_str(&names.join(", "))
+            Restart => "restart",
+        }
     }
 }
 
@@ -236,23 +326,40 @@ fn divisions(words: &[Word], requests: usize) -> Vec<Program> {
     programs
 }
 
-/// Returns whether a program has at least this many clients, and the further ones are in the one order that
-/// stands for all of their orders.
-fn is_sorted_from(program: &Program, first: usize) -> bool {
-    let Some(further) = program.get(first..) else { return false };
-    further.is_sorted_by_key(|script| (Reverse(script.len()), script))
+/// Returns the first client after fe0 that begins with a write.
+fn first_writer(program: &Program) -> Option<usize> {
+    (1..program.len()).find(|&client| program[client][0].is_write())
 }
 
-/// Returns a program with each message that the client `teller` can send to the next one.
-fn with_message(program: &Program, teller: usize) -> Vec<Program> {
-    let listener = teller + 1;
-
+/// Returns a program with each message that one client can send to another, from the client `first` on.
+fn with_message(program: &Program, first: usize) -> Vec<Program> {
+    let clients = first..program.len();
     let mut programs = Vec::new();
-    for after in 1..=program[teller].len() {
-        for before in 0..program[listener].len() {
+
+    for teller in clients.clone() {
+        for listener in clients.clone().filter(|&listener| listener != teller) {
+            for after in 1..=program[teller].len() {
+                for before in 0..program[listener].len() {
+                    let mut program = program.clone();
+                    program[teller].insert(after, Word::Tell { to: listener });
+                    program[listener].insert(before, Word::Listen);
+                    programs.push(program);
+                }
+            }
+        }
+    }
+    programs
+}
+
+/// Returns a program with each restart between two words of a script. None comes before a `listen`, because
+/// the client could lose the message.
+fn with_restart(program: &Program) -> Vec<Program> {
+    let mut programs = Vec::new();
+
+    for (client, script) in program.iter().enumerate() {
+        for before in (1..script.len()).filter(|&index| !script[index..].contains(&Word::Listen)) {
             let mut program = program.clone();
-            program[teller].insert(after, Word::Tell { to: listener });
-            program[listener].insert(before, Word::Listen);
+            program[client].insert(before, Word::Restart);
             programs.push(program);
         }
     }

@@ -1,5 +1,5 @@
 //! The guarantees of the gossip architecture, as properties that must hold in every state. A property of your
-//! own belongs in `own_properties.rs`.
+//! own belongs in `own_properties.rs`, and `judge.rs` judges a state by both kinds.
 //!
 //! The properties derive causality from the clients' scripts and the answers that they received, never from
 //! timestamps. Timestamps are what we are checking, so a bug in them must not mislead the check.
@@ -12,24 +12,24 @@
 
 use crate::{
     Transcript,
-    availability::{self, Waits},
+    assumptions::fingerprint,
+    availability::{self, ReplicaView, Waits},
     causality::{Causality, Causes, Read},
+    clients::{self, clients},
     diagnosis,
-    fair_run::{Ending, FairRun, is_quiet},
-    history::History,
-    invariants,
-    model::{ClusterModel, State},
+    fair_run::{Ending, FairRun, Step, is_quiet},
+    history::{Delivery, History, Unanswered},
+    judge::{BuiltIn, Finding, Kind, NO_PANIC, Violation, no_handler_panics},
+    model::{ClusterModel, State, replicas},
     script,
-    transcript::Repeats,
 };
 use chinwag_proto::{
-    actor::{ActorState, ClientState, Line, Role},
+    actor::ActorState,
     causal::{ClientId, ReplicaId},
-    node::DurableState,
+    node::ReplicaState,
     service::Request,
 };
-use stateright::{Expectation, Model};
-use std::{collections::BTreeSet, sync::atomic::Ordering::Relaxed};
+use std::collections::BTreeSet;
 
 /// The textbook's first guarantee: each client gets a consistent service.
 pub const CONSISTENCY: &str =
@@ -44,6 +44,12 @@ pub const CONVERGENCE: &str =
     "replicas converge: each applies every update, once and in causal order";
 /// Without this guarantee, a long-running cluster would exhaust its disks.
 pub const COLLECTION: &str = "after that, the logs become empty";
+/// Without this guarantee, the executed operation table would grow with every update. The last identifier of
+/// a client stays, because no later update declares that it will never be retried.
+pub const FORGETTING: &str =
+    "after that, an identifier leaves the executed operation table if its client has written again";
+/// The textbook's way to serve many queries.
+pub const READ_ONLY: &str = "a read-only replica gets its updates only by gossip";
 /// The textbook does not ask for this guarantee: its replicas gossip periodically, with or without news.
 pub const QUIESCENCE: &str = "after that, gossip ends";
 
@@ -56,55 +62,31 @@ pub struct Guarantee {
 }
 
 /// All guarantees, in the order in which `check` reports them.
-pub const GUARANTEES: [Guarantee; 6] = [
+pub const GUARANTEES: [Guarantee; 8] = [
     Guarantee { text: CONSISTENCY, properties: &[CONSISTENT_ANSWERS] },
     Guarantee { text: AVAILABILITY, properties: &[REPLICAS_RESPOND, CLIENTS_GO_ON, ONE_REPLICA] },
+    Guarantee { text: READ_ONLY, properties: &[READ_ONLY_REFUSES] },
     Guarantee { text: PROGRESS, properties: &[EVENTUAL_RESPONSES] },
     Guarantee { text: CONVERGENCE, properties: &[CAUSAL_ORDER, EVENTUAL_AGREEMENT] },
     Guarantee { text: COLLECTION, properties: &[LOGS_EMPTY] },
+    Guarantee { text: FORGETTING, properties: &[IDENTIFIERS_LEAVE] },
     Guarantee { text: QUIESCENCE, properties: &[GOSSIP_ENDS] },
 ];
 
 const CONSISTENT_ANSWERS: &str = "an answer reflects all that its client has seen";
 const CAUSAL_ORDER: &str = "replicas apply each update once, in causal order";
-const REPLICAS_RESPOND: &str = "a replica responds without its peers";
+const REPLICAS_RESPOND: &str = "no request waits without need";
 const CLIENTS_GO_ON: &str = "a client goes on without gossip";
 const EVENTUAL_RESPONSES: &str = "every request is eventually answered";
 const EVENTUAL_AGREEMENT: &str = "all replicas eventually apply all updates";
 pub(crate) const ONE_REPLICA: &str = "any one replica is enough for the clients";
 const LOGS_EMPTY: &str = "all logs eventually become empty";
+const IDENTIFIERS_LEAVE: &str = "acknowledged identifiers are eventually discarded";
 const GOSSIP_ENDS: &str = "gossip eventually ends";
+const READ_ONLY_REFUSES: &str = "a read-only replica accepts no update from a client";
 
-/// The name under which stateright checks all properties of a reader on each continuation.
-const OWN_CONTINUATIONS: &str = "your own properties hold once the faults stop";
-
-/// Describes how a state violates a property.
-#[derive(Clone, Debug)]
-pub struct Violation {
-    /// The text of the [`Guarantee`] that fails, if any. A panic ends the run before one does.
-    pub breaks: Option<&'static str>,
-    /// The mistake, in terms of the run's clients, replicas and updates.
-    pub reason: String,
-}
-
-/// A property that a state violates.
-#[derive(Clone, Debug)]
-pub struct Finding {
-    /// The name of the property.
-    pub property: &'static str,
-    /// Whether the mistake shows only at the end of the state's continuation.
-    pub is_eventual: bool,
-    /// The mistake.
-    pub violation: Violation,
-}
-
-impl Finding {
-    /// Returns whether the mistake only wastes disks or the network. A protocol can do that on purpose, so a
-    /// search goes on without such a property, to judge the others.
-    pub fn is_waste(&self) -> bool {
-        [LOGS_EMPTY, GOSSIP_ENDS].contains(&self.property)
-    }
-}
+/// The properties without which a protocol only wastes disks or the network.
+pub(crate) const WASTE: [&str; 3] = [GOSSIP_ENDS, LOGS_EMPTY, IDENTIFIERS_LEAVE];
 
 /// A built-in statement that stateright checks in every state.
 #[derive(Debug)]
@@ -123,6 +105,8 @@ enum Condition {
     NoPanic,
     EachRead(fn(&Read<'_>, &Causes) -> Result<(), Violation>),
     EachValue(fn(ReplicaId, &Transcript, &Causes) -> Result<(), Violation>),
+    /// Judges each read-only replica.
+    EachReadOnly(fn(&ReplicaView<'_>) -> Result<(), Violation>),
     /// Judges each state in which a replica delays a request.
     EachDelay(fn(&Waits<'_>, &History) -> Result<(), Violation>),
     /// Judges each open request in a quiet state, unless a fault has hit a client.
@@ -134,10 +118,14 @@ enum Condition {
 }
 
 /// The properties of every model. If a state violates several, the first one names the counterexample.
-pub static PROPERTIES: [Property; 10] = [
-    Property { name: "no handler panics", condition: Condition::NoPanic },
+pub static PROPERTIES: [Property; 12] = [
+    Property { name: NO_PANIC, condition: Condition::NoPanic },
     Property { name: CONSISTENT_ANSWERS, condition: Condition::EachRead(answer_is_consistent) },
     Property { name: CAUSAL_ORDER, condition: Condition::EachValue(value_is_in_causal_order) },
+    Property {
+        name: READ_ONLY_REFUSES,
+        condition: Condition::EachReadOnly(availability::accepts_no_update),
+    },
     Property {
         name: REPLICAS_RESPOND,
         condition: Condition::EachDelay(availability::replicas_respond),
@@ -148,23 +136,26 @@ pub static PROPERTIES: [Property; 10] = [
     Property { name: ONE_REPLICA, condition: Condition::OneReplica },
     Property { name: GOSSIP_ENDS, condition: Condition::Eventually(gossip_ends) },
     Property { name: LOGS_EMPTY, condition: Condition::Eventually(logs_become_empty) },
+    Property { name: IDENTIFIERS_LEAVE, condition: Condition::Eventually(identifiers_leave) },
 ];
 
 impl Property {
-    /// Returns whether this is a liveness property, which is checked on a continuation without faults.
-    fn is_eventual(&self) -> bool {
-        matches!(self.condition, Condition::Eventually(_) | Condition::OneReplica)
-    }
+    fn kind(&self) -> Kind {
+        use Condition::{
+            EachDelay, EachRead, EachReadOnly, EachStall, EachValue, Eventually, NoPanic,
+            OneReplica,
+        };
 
-    /// Returns whether the property judges every state, by the values, answers and delayed requests alone.
-    fn is_safety(&self) -> bool {
-        use Condition::{EachDelay, EachRead, EachValue, NoPanic};
-        matches!(self.condition, NoPanic | EachRead(_) | EachValue(_) | EachDelay(_))
-    }
-
-    /// Returns whether the property judges only the quiet states, without continuing them.
-    fn needs_quiet_state(&self) -> bool {
-        matches!(self.condition, Condition::EachStall(_))
+        match self.condition {
+            NoPanic | EachRead(_) | EachValue(_) | EachReadOnly(_) | EachDelay(_) => Kind::Safety,
+            EachStall(_) => Kind::Quiet,
+            Eventually(_) | OneReplica => Kind::Eventual,
+            #[allow(
+                unreachable_patterns,
+                reason = "a reader's new condition must not be judged too seldom"
+            )]
+            _ => Kind::WholeState,
+        }
     }
 
     /// Checks the property in one state.
@@ -178,6 +169,15 @@ impl Property {
             Condition::EachValue(check) => {
                 let causes = Causality::new(model, state).causes;
                 replicas(state).try_for_each(|(id, replica)| check(id, replica.value(), &causes))
+            }
+            Condition::EachReadOnly(check) => {
+                for id in model.cluster.read_only() {
+                    let ActorState::Replica(replica) = &*state.actor_states[id.index()] else {
+                        unreachable!("the replicas come before the clients")
+                    };
+                    check(&ReplicaView::new(id, replica))?;
+                }
+                Ok(())
             }
             Condition::EachDelay(check) if availability::has_delayed_request(state) => {
                 check(&Waits::new(model, state), &state.history)
@@ -201,60 +201,67 @@ impl Property {
     }
 }
 
+/// The built-in properties of a [`Transcript`].
+pub(crate) struct Textbook;
+
+impl BuiltIn<Transcript> for Textbook {
+    fn kinds(&self) -> Vec<(&'static str, Kind)> {
+        PROPERTIES.iter().map(|property| (property.name, property.kind())).collect()
+    }
+
+    fn findings(&self, model: &ClusterModel, state: &State, kind: Option<Kind>) -> Vec<Finding> {
+        let mut findings = Vec::new();
+        for property in &PROPERTIES {
+            if kind.is_none_or(|wanted| wanted == property.kind())
+                && let Err(violation) = property.check(model, state)
+            {
+                let is_eventual = property.kind() == Kind::Eventual;
+                findings.push(Finding { property: property.name, is_eventual, violation });
+            }
+        }
+        findings
+    }
+
+    fn is_good_end(&self, model: &ClusterModel, ending: &Ending) -> bool {
+        let mut judged =
+            PROPERTIES.iter().filter(|property| !model.waived.contains(&property.name));
+        judged.all(|property| match property.condition {
+            Condition::Eventually(check) => check(model, ending).is_ok(),
+            _ => true,
+        })
+    }
+
+    fn observe(&self, index: usize, replica: &ReplicaState<Transcript>) -> u64 {
+        fingerprint(&ReplicaView::new(ReplicaId(index as u16), replica))
+    }
+
+    fn unanswered(&self, delivery: &Delivery<'_>) -> Option<Unanswered> {
+        availability::unanswered(delivery)
+    }
+
+    fn explain(&self, model: &ClusterModel, steps: &[Step], end: &State, finding: &mut Finding) {
+        let reason = match finding.property {
+            EVENTUAL_RESPONSES if end.history.panic.is_none() => {
+                diagnosis::stuck_request(model, steps, end)
+            }
+            EVENTUAL_AGREEMENT => missing_update(model, end)
+                .map(|(at, update)| diagnosis::unapplied_update(steps, end, at, update)),
+            _ => None,
+        };
+        if let Some(reason) = reason {
+            finding.violation.reason = reason;
+        }
+    }
+}
+
 /// Checks all built-in safety properties in one state.
 pub(crate) fn check_safety(model: &ClusterModel, state: &State) -> Result<(), Violation> {
-    let mut safety = PROPERTIES.iter().filter(|property| property.is_safety());
+    let mut safety = PROPERTIES.iter().filter(|property| property.kind() == Kind::Safety);
     safety.try_for_each(|property| property.check(model, state))
 }
 
-/// Returns whether the clients in a quiet state wait only where they may.
-pub(crate) fn is_available(model: &ClusterModel, state: &State) -> bool {
-    let mut quiet = PROPERTIES.iter().filter(|property| property.needs_quiet_state());
-    quiet.all(|property| property.check(model, state).is_ok())
-}
-
-/// Returns whether a state itself violates a safety property, or an invariant of a reader.
-pub(crate) fn is_unsafe(model: &ClusterModel, state: &State) -> bool {
-    check_safety(model, state).is_err()
-        || invariants::finding(model, state).is_some()
-        || added(model).iter().any(|own| fails_in(own, model, state))
-}
-
-/// Returns all properties that a state violates, beginning with the reader's own.
-pub(crate) fn findings(model: &ClusterModel, state: &State) -> Vec<Finding> {
-    let mut findings = Vec::from_iter(broken_invariant(model, state));
-    for property in added(model) {
-        let (is_eventual, place) = if fails_in(&property, model, state) {
-            (false, "in this state")
-        } else if !holds_in_continuation(&property, model, state) {
-            (true, "at the end of the run")
-        } else {
-            continue;
-        };
-
-        let reason = format!("the condition of \"{}\" is false {place}", property.name);
-        let violation = Violation { breaks: None, reason };
-        findings.push(Finding { property: property.name, is_eventual, violation });
-    }
-
-    for property in &PROPERTIES {
-        let Err(violation) = property.check(model, state) else { continue };
-
-        // Two properties can see the same mistake, and one reason for each guarantee is enough.
-        let is_known = |known: &Finding| {
-            let Violation { breaks, reason } = &known.violation;
-            (breaks.is_some() && *breaks == violation.breaks) || *reason == violation.reason
-        };
-        if !findings.iter().any(is_known) {
-            let is_eventual = property.is_eventual();
-            findings.push(Finding { property: property.name, is_eventual, violation });
-        }
-    }
-    findings
-}
-
-/// Returns [`PROPERTIES`] and the reader's own properties, in the form that stateright checks.
-pub(crate) fn for_stateright(model: &ClusterModel) -> Vec<stateright::Property<ClusterModel>> {
+/// Returns [`PROPERTIES`] in the form that stateright checks.
+pub(crate) fn for_stateright() -> Vec<stateright::Property<ClusterModel>> {
     // Stateright takes function pointers, which cannot capture variables, so the index is a const parameter.
     fn always<const INDEX: usize>() -> stateright::Property<ClusterModel> {
         // ANCHOR: always
@@ -275,119 +282,10 @@ pub(crate) fn for_stateright(model: &ClusterModel) -> Vec<stateright::Property<C
         always::<7>(),
         always::<8>(),
         always::<9>(),
+        always::<10>(),
+        always::<11>(),
     ];
-    let mut all = Vec::from(built_in);
-
-    // Stateright's own `eventually` knows no fairness, and overlooks a run that ends in a cycle.
-    all.extend(model.own_properties.iter().filter(|own| !is_liveness(own)).cloned());
-    if model.progress.has_added_properties.load(Relaxed) {
-        all.push(stateright::Property::always(OWN_CONTINUATIONS, |model, state| {
-            broken_invariant(model, state).is_none()
-                && (FairRun::of(model, state).is_none()
-                    || added(model).iter().all(|own| holds_in_continuation(own, model, state)))
-        }));
-    }
-    all
-}
-
-/// Returns whether the continuations of a quiet state keep all properties that every form judges.
-pub(crate) fn is_live(model: &ClusterModel, state: &State) -> bool {
-    let mut built_in = PROPERTIES.iter().filter(|property| property.is_eventual());
-    let mut own = model.own_properties.iter().filter(|own| is_liveness(own));
-
-    built_in.all(|property| property.check(model, state).is_ok())
-        && own.all(|own| holds_in_continuation(own, model, state))
-        && broken_invariant(model, state).is_none()
-}
-
-/// Returns whether the end of a continuation keeps the liveness properties, also those of a reader.
-pub(crate) fn is_good_end(model: &ClusterModel, ending: &Ending) -> bool {
-    let mut judged = PROPERTIES.iter().filter(|property| !model.waived.contains(&property.name));
-    let mut own = model.own_properties.iter().filter(|own| is_liveness(own));
-
-    judged.all(|property| match property.condition {
-        Condition::Eventually(check) => check(model, ending).is_ok(),
-        _ => true,
-    }) && own.all(|own| (own.condition)(model, &ending.state))
-}
-
-/// Returns the properties that a reader has added, in `own_properties.rs` or directly to the model.
-pub fn added(model: &ClusterModel) -> Vec<stateright::Property<ClusterModel>> {
-    let is_ours = |name| {
-        name == OWN_CONTINUATIONS
-            || name == model.cluster.witness.name
-            || PROPERTIES.iter().any(|property| property.name == name)
-    };
-
-    let mut added = model.properties();
-    added.retain(|property| !is_ours(property.name));
-    added.extend(model.own_properties.iter().filter(|own| is_liveness(own)).cloned());
-    added
-}
-
-/// Returns the names of the properties that may look at more of a state than the faster forms keep.
-pub fn on_whole_state(model: &ClusterModel) -> Vec<&'static str> {
-    let mut names = Vec::new();
-    for property in &PROPERTIES {
-        if !(property.is_safety() || property.needs_quiet_state() || property.is_eventual()) {
-            names.push(property.name);
-        }
-    }
-
-    // An `eventually` sees only the end of a continuation, which every form has in full.
-    names.extend(added(model).iter().filter(|own| !is_liveness(own)).map(|own| own.name));
-    names
-}
-
-pub(crate) fn is_liveness(property: &stateright::Property<ClusterModel>) -> bool {
-    property.expectation == Expectation::Eventually
-}
-
-/// Returns an invariant of a reader that fails in a state, or else in its continuation.
-fn broken_invariant(model: &ClusterModel, state: &State) -> Option<Finding> {
-    if model.invariants.is_empty() {
-        return None;
-    }
-    if let Some(finding) = invariants::finding(model, state) {
-        return Some(finding);
-    }
-
-    let run = FairRun::of(model, state)?;
-    let finding = run.steps.iter().find_map(|step| invariants::finding(model, &step.state))?;
-    Some(Finding { is_eventual: true, ..finding })
-}
-
-/// Returns whether a reader's `always` is false in this state itself.
-fn fails_in(
-    property: &stateright::Property<ClusterModel>,
-    model: &ClusterModel,
-    state: &State,
-) -> bool {
-    property.expectation == Expectation::Always && !(property.condition)(model, state)
-}
-
-/// Judges a reader's property on the continuation of a state, which can leave the bounds of the search.
-fn holds_in_continuation(
-    property: &stateright::Property<ClusterModel>,
-    model: &ClusterModel,
-    state: &State,
-) -> bool {
-    let Some(run) = FairRun::of(model, state) else { return true };
-
-    match property.expectation {
-        Expectation::Always => !run.steps.iter().any(|step| fails_in(property, model, &step.state)),
-        Expectation::Eventually => (property.condition)(model, &run.ending.state),
-        Expectation::Sometimes => true,
-    }
-}
-
-fn no_handler_panics(history: &History) -> Result<(), Violation> {
-    match &history.panic {
-        Some(message) => {
-            Err(Violation { breaks: None, reason: format!("the last step panics: {message}") })
-        }
-        None => Ok(()),
-    }
+    built_in.into()
 }
 
 // ANCHOR: consistency
@@ -455,27 +353,29 @@ fn replicas_converge(model: &ClusterModel, ending: &Ending) -> Result<(), Violat
     // A continuation can exceed the bounds of the search, by using more retries or links.
     check_safety(model, end)?;
 
+    let Some((at, update)) = missing_update(model, end) else { return Ok(()) };
+    let reason = diagnosis::unapplied_update(&[], end, at, update);
+    Err(Violation { breaks: Some(CONVERGENCE), reason })
+}
+
+/// Returns a replica, and an update that it has not applied at the `end` of a run.
+fn missing_update(model: &ClusterModel, end: &State) -> Option<(ReplicaId, u8)> {
     // A client that waits forever violates another property, and may not have sent all of its updates.
     let mut updates = BTreeSet::new();
     updates.extend(clients(model, end).flat_map(|client| client.finished_updates()));
     updates.extend(replicas(end).flat_map(|(_, replica)| &replica.value().0));
-    for (id, replica) in replicas(end) {
-        if let Some(&missing) = updates.iter().find(|update| !replica.value().0.contains(update)) {
-            let cause = diagnosis::unapplied_update(end, id, missing);
-            return Err(Violation {
-                breaks: Some(CONVERGENCE),
-                reason: format!("{id:?} never applies update {missing}.\n{cause}"),
-            });
-        }
-    }
-    Ok(())
+
+    replicas(end).find_map(|(id, replica)| {
+        let missing = updates.iter().find(|update| !replica.value().0.contains(update))?;
+        Some((id, *missing))
+    })
 }
 
 /// Checks that the replicas stop sending messages once they have converged, and the clients are done.
 fn gossip_ends(model: &ClusterModel, ending: &Ending) -> Result<(), Violation> {
     // Until then they have a reason to go on, and another property fails.
     if !ending.is_endless
-        || !all_clients_are_done(model, &ending.state)
+        || !clients::all_are_done(model, &ending.state)
         || replicas_converge(model, ending).is_err()
     {
         return Ok(());
@@ -506,77 +406,29 @@ fn logs_become_empty(model: &ClusterModel, ending: &Ending) -> Result<(), Violat
     Ok(())
 }
 
-/// Returns the durable state of each replica.
-pub fn replicas(state: &State) -> impl Iterator<Item = (ReplicaId, &DurableState<Transcript>)> {
-    (0..).map(ReplicaId).zip(state.actor_states.iter().filter_map(|actor| actor.replica()))
-}
+/// Checks that the replicas discard each identifier that a later update of its client acknowledges.
+fn identifiers_leave(model: &ClusterModel, ending: &Ending) -> Result<(), Violation> {
+    let end = &ending.state;
 
-/// A client in one state of a model.
-pub(crate) struct Client<'a> {
-    pub id: ClientId,
-    pub script: &'a [Line<Transcript>],
-    pub state: &'a ClientState<Transcript>,
-    repeats: Repeats,
-}
+    for client in clients(model, end) {
+        for (id, later_line) in script::acknowledged(client.id, client.script) {
+            let later = client.listed(later_line).expect("only an update acknowledges another");
+            let keeper = replicas(end).find(|(_, replica)| {
+                replica.has_executed(id) && replica.value().0.contains(&later)
+            });
 
-/// Returns each client.
-pub(crate) fn clients<'a>(
-    model: &'a ClusterModel,
-    state: &'a State,
-) -> impl Iterator<Item = Client<'a>> {
-    let actors = model.system.actors.iter().zip(&state.actor_states);
-    actors.filter_map(|(actor, state)| match (&actor.role, &**state) {
-        (Role::Client { front_end, script, .. }, ActorState::Client(state)) => {
-            Some(Client { id: front_end.id, script, state, repeats: model.repeats })
-        }
-        _ => None,
-    })
-}
-
-/// Returns whether each client has finished its script.
-pub(crate) fn all_clients_are_done(model: &ClusterModel, state: &State) -> bool {
-    clients(model, state).all(|client| client.is_done())
-}
-
-impl Client<'_> {
-    /// Returns the number under which values list the update in this line of the script, which writes `op`.
-    pub fn listed(&self, line: usize, op: u8) -> u8 {
-        self.repeats.listed(script::request_id(self.id, self.script, line), op)
-    }
-
-    /// Returns whether the client has finished its script.
-    pub fn is_done(&self) -> bool {
-        let ClientState { front_end, answers, next_line } = self.state;
-        let reads = self.script.iter().filter(|line| script::is_read(line));
-
-        *next_line == self.script.len()
-            && answers.len() >= reads.count()
-            && front_end.outbox.is_empty()
-            && front_end.in_flight.is_empty()
-    }
-
-    /// Returns whether another client's message has arrived. A script that ends with `listen` does not show
-    /// this, so it counts as having arrived there.
-    pub fn has_been_told(&self) -> bool {
-        let listen = self.script.iter().position(|line| matches!(line, Line::Listen));
-        let next_line = self.state.next_line;
-        listen.is_some_and(|index| next_line > index + 1 || next_line == self.script.len())
-    }
-
-    /// Returns the updates that the client has made, and for which its front end no longer waits.
-    fn finished_updates(&self) -> Vec<u8> {
-        let ClientState { front_end, next_line, .. } = self.state;
-        let in_flight = front_end.in_flight.values().map(|sent| &sent.request);
-        let open: Vec<_> = in_flight.chain(&front_end.outbox).collect();
-
-        let mut finished = Vec::new();
-        for (index, line) in self.script[..*next_line].iter().enumerate() {
-            if let Line::Send { request, .. } = line
-                && !open.contains(&request)
+            // Until the replicas have converged, an identifier can be needed, and another property fails.
+            if let Some((at, _)) = keeper
+                && replicas_converge(model, ending).is_ok()
             {
-                finished.extend(script::written(line).map(|op| self.listed(index, op)));
+                let reason = format!(
+                    "{at:?} never discards the identifier {id:?}, although all replicas have applied update \
+                     {later}, which {:?} has sent after the response to it",
+                    client.id
+                );
+                return Err(Violation { breaks: Some(FORGETTING), reason });
             }
         }
-        finished
     }
+    Ok(())
 }

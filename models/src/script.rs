@@ -8,19 +8,21 @@
 //! | `read` | reads the value |
 //! | `tell:1` | sends a message to the client fe1 |
 //! | `listen` | waits for a message from another client |
+//! | `restart` | waits for all responses, and goes on as a new process with the same timestamp |
 //!
-//! A suffix such as `@rm2` names the replica that the front end tries first.
+//! The first three words belong to [`Transcript`], and another service has [its own](Checked::request). A
+//! suffix such as `@rm2` names the replica that the front end tries first.
 
-use crate::{Transcript, history};
+use crate::{Checked, Transcript};
 use chinwag_proto::{
     actor::Line,
-    causal::{ClientId, ReplicaId, RequestId},
-    service::Request,
+    causal::{ClientId, ReplicaId, RequestId, Serial},
+    service::{Request, Service},
 };
 
 /// Parses one word. Returns `None` if it is malformed, or names a replica that the cluster does not have.
-pub fn parse(word: &str, replicas: u16) -> Option<Line<Transcript>> {
-    let (action, to) = match word.split_once("@rm") {
+pub fn parse<S: Checked>(word: &str, replicas: u16) -> Option<Line<S>> {
+    let (action, to) = match word.rsplit_once("@rm") {
         Some((action, replica)) => (action, Some(ReplicaId(replica.parse().ok()?))),
         None => (word, None),
     };
@@ -29,43 +31,75 @@ pub fn parse(word: &str, replicas: u16) -> Option<Line<Transcript>> {
     }
 
     let request = match action.split_once(':') {
-        Some(("write", number)) => Request::Update(number.parse().ok()?),
-        Some(("independent", number)) => Request::Independent(number.parse().ok()?),
         Some(("tell", client)) => {
             Request::Tell { to: ClientId(client.parse().ok()?), body: Vec::new() }
         }
-        None if action == "read" => Request::Query(()),
         None if action == "listen" => return Some(Line::Listen),
-        _ => return None,
+        None if action == "restart" => return Some(Line::Restart),
+        _ => S::request(action)?,
     };
     Some(Line::Send { request, to })
 }
 
-/// Returns whether a line is a `write` or a `read`.
-pub fn is_write_or_read(line: &Line<Transcript>) -> bool {
-    matches!(line, Line::Send { request: Request::Update(_) | Request::Query(()), .. })
-}
-
-/// Returns whether a line goes to a replica, unlike `tell` and `listen`.
-pub fn is_request(line: &Line<Transcript>) -> bool {
+/// Returns whether a line goes to a replica, unlike `tell`, `listen` and `restart`.
+pub fn is_request<S: Service>(line: &Line<S>) -> bool {
     is_read(line) || written(line).is_some()
 }
 
-/// Returns whether a line is a `read`.
-pub fn is_read(line: &Line<Transcript>) -> bool {
-    matches!(line, Line::Send { request: Request::Query(()), .. })
+/// Returns whether a line is a query.
+pub fn is_read<S: Service>(line: &Line<S>) -> bool {
+    matches!(line, Line::Send { request: Request::Query(_), .. })
 }
 
-/// Returns the number that a line appends, if it is a `write` or an `independent`.
-pub fn written(line: &Line<Transcript>) -> Option<u8> {
+/// Returns the operation of a line, if it is an update.
+pub fn written<S: Service>(line: &Line<S>) -> Option<&S::Op> {
     match line {
-        Line::Send { request: Request::Update(op) | Request::Independent(op), .. } => Some(*op),
-        Line::Send { .. } | Line::Listen => None,
+        Line::Send { request: Request::Update(op) | Request::Independent(op), .. } => Some(op),
+        Line::Send { .. } | Line::Listen | Line::Restart => None,
     }
 }
 
-/// Returns the identifier of the request in the line with this index. `tell` and `listen` take none.
+/// Returns the client to which a line sends a message, if it is a `tell`.
+pub fn told<S: Service>(line: &Line<S>) -> Option<ClientId> {
+    match line {
+        Line::Send { request: Request::Tell { to, .. }, .. } => Some(*to),
+        Line::Send { .. } | Line::Listen | Line::Restart => None,
+    }
+}
+
+/// Returns the identifier of the request in the line with this index.
 pub(crate) fn request_id(client: ClientId, script: &[Line<Transcript>], index: usize) -> RequestId {
-    let earlier = script[..index].iter().filter(|line| is_request(line));
-    history::request_id(client, earlier.count() as u64)
+    let mut serial = Serial::default();
+    for line in &script[..index] {
+        if let Line::Restart = line {
+            serial = Serial { incarnation: serial.incarnation + 1, number: 0 };
+        } else if is_request(line) {
+            serial.number += 1;
+        }
+    }
+    RequestId { client, serial }
+}
+
+/// Returns the updates of a script that a later update of it acknowledges in every run. Each has its
+/// identifier, and the index of that later line.
+pub(crate) fn acknowledged(
+    client: ClientId,
+    script: &[Line<Transcript>],
+) -> impl Iterator<Item = (RequestId, usize)> {
+    let updates = (0..script.len()).filter(|&index| written(&script[index]).is_some());
+
+    updates.clone().filter_map(move |earlier| {
+        let id = request_id(client, script, earlier);
+
+        // An independent update can leave while the earlier one is still open, unless a restart is between.
+        let acknowledges = |&later: &usize| {
+            matches!(script[later], Line::Send { request: Request::Update(_), .. }) || {
+                request_id(client, script, later).serial.incarnation
+            } > {
+                id.serial.incarnation
+            }
+        };
+        let later = updates.clone().filter(|&later| later > earlier).find(acknowledges)?;
+        Some((id, later))
+    })
 }

@@ -5,18 +5,27 @@
 //!
 //! A model's *witness* is the hard situation that it must reach (`witnesses.rs`). A *continuation* is the
 //! rest of a run after all faults have stopped (`fair_run.rs`).
+//!
+//! The searches of a [`Transcript`] are not generic, so that they are compiled in this optimised crate, and not
+//! in that of their caller.
 
 use crate::{
+    Checked, Transcript,
     compact::{self, CompactModel},
     counterexample::Counterexample,
     folded::{AfterRead, Doubt, FoldedModel},
+    judge,
     model::{Action, ClusterModel, Form, State},
-    properties, validation,
+    validation,
 };
 use stateright::{
     Checker, CheckerBuilder, Chooser, Expectation, HasDiscoveries, Model, UniformChooser,
 };
 use std::{hash::Hash, sync::atomic::Ordering::Relaxed, thread, time::Duration};
+
+/// How many steps the plain form may try, to find the witnesses of a reader's service. They need about ten
+/// steps each, so in a cluster for which this is too few, a whole plain search would take minutes.
+const WITNESS_STEPS_MAX: usize = 30_000;
 
 /// A compact search that needs more steps than this is preceded by random runs.
 const QUICK_STEPS_MAX: usize = 100_000;
@@ -31,26 +40,29 @@ const SHORTENING_STEPS_MAX: usize = 50_000;
 const PAUSE_MIN: Duration = Duration::from_micros(200);
 const PAUSE_MAX: Duration = Duration::from_millis(5);
 
-/// Why the faster forms cannot judge a model with an `always` or a `sometimes` of a reader.
+/// Why the faster forms cannot judge a model with an `always` of a reader.
 const WHOLE_STATE: &str = "a property may look at the whole state";
 
 /// The result of a search.
-pub struct Report {
+pub struct Report<S: Checked = Transcript> {
     /// The number of different states that stateright has reached.
     pub states: usize,
     /// Whether these are states of the folded form, each of which stands for very many.
     pub is_folded: bool,
+    /// The witnesses for which the search has looked in vain. That is no failure, because a correct variant of
+    /// the protocol can avoid a hard situation.
+    pub absent: Vec<&'static str>,
     /// The verdict on the model.
-    pub outcome: Outcome,
+    pub outcome: Outcome<S>,
 }
 
 /// The verdict on one model.
-pub enum Outcome {
-    /// All properties hold in all states, and the situation of the witness occurs.
+pub enum Outcome<S: Checked = Transcript> {
+    /// All properties hold in all states.
     Holds,
     /// A property is violated.
-    Violated(Box<Counterexample>),
-    /// No property is violated, but the situation with this name never occurs.
+    Violated(Box<Counterexample<S>>),
+    /// No property is violated, but no state satisfies the reader's `sometimes` with this name.
     Vacuous(&'static str),
     /// The search has given up, so nothing is known.
     Unfinished(Obstacle),
@@ -67,6 +79,8 @@ pub enum Obstacle {
     Memory,
     /// Different states have the same hash, so stateright would skip some of them.
     IncompleteHash,
+    /// A state or a message does not survive [encoding](crate::assumptions::Assumptions::encoding_fault).
+    Encoding,
     /// The folded form has a doubt, and no other form has found a counterexample.
     Doubt(Doubt),
     /// A handler has had different results for the same state and input.
@@ -77,10 +91,38 @@ pub enum Obstacle {
     Panic,
 }
 
-/// Searches all states of a model breadth first, stopping at the first violation. Panics unless the model
-/// passes [`validation::validate`].
+/// Searches all states of a model breadth first, stopping at the first violation. Only the plain form looks
+/// for the witness. Panics unless the model passes [`validation::validate`].
 pub fn search(model: &ClusterModel) -> Report {
     watch_assumptions(model, search_some_form)
+}
+
+/// Searches one of the [models](crate::clusters::CLUSTERS), with its witness. A faster form takes over only
+/// once the plain one has found that.
+pub fn search_model(model: &ClusterModel) -> Report {
+    watch_assumptions(model, |model| {
+        if !judge::on_whole_state(model).is_empty() {
+            model.progress.plain_form_reason.get_or_init(|| WHOLE_STATE);
+            return search_plain(model);
+        }
+        if model.form == Form::Plain {
+            return search_plain(model);
+        }
+
+        // The smaller models have run the same handlers, and have sampled their first steps.
+        model.skip_first_samples();
+        search_with_witnesses(model, model.steps_max)
+    })
+}
+
+/// Searches a cluster that replicates a reader's service, with the witnesses of any service.
+pub fn search_service<S: Checked>(model: &ClusterModel<S>) -> Report<S> {
+    watch_assumptions(model, |model| match model.form {
+        Form::Plain => search_plain(model),
+        Form::Compact | Form::Folded | Form::Fastest => {
+            search_with_witnesses(model, model.steps_max.min(WITNESS_STEPS_MAX))
+        }
+    })
 }
 
 /// Searches one of many [programs](crate::programs). Nearly all of them pass, so this begins with the folded
@@ -99,7 +141,10 @@ pub fn search_program(model: &ClusterModel) -> Report {
 }
 
 /// Runs a search, and repeats it or withdraws its verdict if the actors have broken one of its assumptions.
-fn watch_assumptions(model: &ClusterModel, search: fn(&ClusterModel) -> Report) -> Report {
+fn watch_assumptions<S: Checked>(
+    model: &ClusterModel<S>,
+    search: fn(&ClusterModel<S>) -> Report<S>,
+) -> Report<S> {
     prepare(model);
     let assumptions = &model.progress.assumptions;
 
@@ -124,18 +169,23 @@ fn watch_assumptions(model: &ClusterModel, search: fn(&ClusterModel) -> Report) 
             outcome => *outcome = Outcome::Unfinished(obstacle),
         }
     }
+    if assumptions.encoding_fault.get().is_some() && !matches!(report.outcome, Outcome::Violated(_))
+    {
+        report.outcome = Outcome::Unfinished(Obstacle::Encoding);
+    }
     report
 }
 
 /// Makes a model show every state that its properties could tell apart.
-pub fn prepare(model: &ClusterModel) {
+pub fn prepare<S: Checked>(model: &ClusterModel<S>) {
     if let Err(error) = validation::validate(model) {
         panic!("{error}");
     }
 
     // An `eventually` sees only the ends of runs, in which no response is on its way.
-    let sees_any_moment =
-        !model.invariants.is_empty() || !properties::on_whole_state(model).is_empty();
+    let sees_any_moment = !model.invariants.is_empty()
+        || !judge::on_whole_state(model).is_empty()
+        || !judge::added_with(model, Expectation::Sometimes).is_empty();
     if sees_any_moment {
         model.progress.delays_responses.store(true, Relaxed);
     }
@@ -151,11 +201,64 @@ enum Folding {
     AfterQuickSearch,
 }
 
-fn search_some_form(model: &ClusterModel) -> Report {
+/// Looks for the witnesses in the plain form, for at most `steps_max` steps, and then searches the model.
+fn search_with_witnesses<S: Checked>(model: &ClusterModel<S>, steps_max: usize) -> Report<S> {
+    let checker = look_for(model, &model.witnesses, steps_max);
+    let absent = missed(&checker, &model.witnesses);
+
+    let report = match Counterexample::from_checker(&checker) {
+        Some(found) => {
+            model
+                .progress
+                .plain_form_reason
+                .get_or_init(|| "it has met a violation on its way to the hard situations");
+            Report::new(checker.unique_state_count(), shorten_briefly(model, found))
+        }
+        None => {
+            drop(checker);
+            search_some_form(model)
+        }
+    };
+    Report { absent, ..report }
+}
+
+/// Searches the plain form, until each of these situations has occurred.
+fn look_for<S: Checked>(
+    model: &ClusterModel<S>,
+    situations: &[&'static str],
+    steps_max: usize,
+) -> impl Checker<ClusterModel<S>> + use<S> {
+    let all = HasDiscoveries::AllOf(situations.iter().copied().collect());
+    wait(model, limited(model, model.clone(), steps_max).finish_when(all).spawn_bfs())
+}
+
+/// Returns those of the situations that a search has not found.
+fn missed<S: Checked>(
+    checker: &impl Checker<ClusterModel<S>>,
+    situations: &[&'static str],
+) -> Vec<&'static str> {
+    let found = checker.discoveries();
+    situations.iter().copied().filter(|name| !found.contains_key(name)).collect()
+}
+
+fn search_some_form<S: Checked>(model: &ClusterModel<S>) -> Report<S> {
+    // A `sometimes` may look at the whole state, but only until one satisfies it.
+    let required = judge::added_with(model, Expectation::Sometimes);
+    if model.form != Form::Plain && !required.is_empty() {
+        let checker = look_for(model, &required, model.steps_max);
+        if !missed(&checker, &required).is_empty() {
+            model
+                .progress
+                .plain_form_reason
+                .get_or_init(|| "no state so far satisfies a `sometimes`");
+            return Report { absent: Vec::new(), ..conclude(model, checker) };
+        }
+    }
+
     match model.form {
         Form::Plain => search_plain(model),
         Form::Compact => search_bounded(model, Folding::Never),
-        Form::Folded if !properties::on_whole_state(model).is_empty() => {
+        Form::Folded if !judge::on_whole_state(model).is_empty() => {
             Report::doubtful(Doubt::Unsupported(WHOLE_STATE))
         }
         Form::Folded => search_folded(model).unwrap_or_else(Report::doubtful),
@@ -163,7 +266,7 @@ fn search_some_form(model: &ClusterModel) -> Report {
     }
 }
 
-fn search_fastest(model: &ClusterModel) -> Report {
+fn search_fastest<S: Checked>(model: &ClusterModel<S>) -> Report<S> {
     let report = search_bounded(model, Folding::AfterQuickSearch);
     if report.is_folded || !matches!(report.outcome, Outcome::Holds) {
         return report;
@@ -179,7 +282,7 @@ fn search_fastest(model: &ClusterModel) -> Report {
 }
 
 /// Keeps a counterexample, and otherwise replaces the result of a weaker search by the folded form's doubt.
-fn unless_violated(report: Report, doubt: Doubt) -> Report {
+fn unless_violated<S: Checked>(report: Report<S>, doubt: Doubt) -> Report<S> {
     match report.outcome {
         Outcome::Violated(_) => report,
         _ => Report::new(report.states, Outcome::Unfinished(Obstacle::Doubt(doubt))),
@@ -187,7 +290,7 @@ fn unless_violated(report: Report, doubt: Doubt) -> Report {
 }
 
 /// Searches the compact form of a model, or the plain one if that does not apply.
-fn search_bounded(model: &ClusterModel, folding: Folding) -> Report {
+fn search_bounded<S: Checked>(model: &ClusterModel<S>, folding: Folding) -> Report<S> {
     match search_compact(model, folding) {
         Ok(report) => report,
         Err(reason) => {
@@ -203,30 +306,40 @@ fn search_bounded(model: &ClusterModel, folding: Folding) -> Report {
     }
 }
 
-fn search_plain(model: &ClusterModel) -> Report {
-    let checker = run_checker(model, model.cluster.run_length_max());
-    let states = checker.unique_state_count();
+fn search_plain<S: Checked>(model: &ClusterModel<S>) -> Report<S> {
+    conclude(model, run_checker(model, model.cluster.run_length_max()))
+}
 
-    let mut situations = model.properties();
-    situations.retain(|property| property.expectation == Expectation::Sometimes);
+/// Returns the result of a search of the plain form that has ended at a violation, at a limit, or because it
+/// has visited all states.
+fn conclude<S: Checked>(
+    model: &ClusterModel<S>,
+    checker: impl Checker<ClusterModel<S>>,
+) -> Report<S> {
+    let states = checker.unique_state_count();
+    let absent = missed(&checker, &model.witnesses);
+    let required = judge::added_with(model, Expectation::Sometimes);
+
     let outcome = if let Some(found) = Counterexample::from_checker(&checker) {
         drop(checker);
         Outcome::Violated(Box::new(shorten(model, found)))
     } else if let Some(obstacle) = obstacle(model, &checker) {
         Outcome::Unfinished(obstacle)
-    } else if let Some(missed) = situations.iter().find(|one| checker.discovery(one.name).is_none())
-    {
-        Outcome::Vacuous(missed.name)
+    } else if let Some(name) = missed(&checker, &required).first() {
+        Outcome::Vacuous(name)
     } else {
         Outcome::Holds
     };
-    Report::new(states, outcome)
+    Report { absent, ..Report::new(states, outcome) }
 }
 
 /// Searches the [compact form](crate::compact) of a model. Fails with the reason if only the plain form can
 /// judge it.
-fn search_compact(model: &ClusterModel, folding: Folding) -> Result<Report, &'static str> {
-    if !properties::on_whole_state(model).is_empty() {
+fn search_compact<S: Checked>(
+    model: &ClusterModel<S>,
+    folding: Folding,
+) -> Result<Report<S>, &'static str> {
+    if !judge::on_whole_state(model).is_empty() {
         return Err(WHOLE_STATE);
     }
 
@@ -274,7 +387,7 @@ fn search_compact(model: &ClusterModel, folding: Folding) -> Result<Report, &'st
 
 /// Searches the [folded form](crate::folded) of a model. Succeeds only if all properties hold, apart from
 /// those that may look at the whole state.
-fn search_folded(model: &ClusterModel) -> Result<Report, Doubt> {
+fn search_folded<S: Checked>(model: &ClusterModel<S>) -> Result<Report<S>, Doubt> {
     let first = search_clouds(model, AfterRead::Keep);
     let Err(Doubt::Invariant(_)) = first else { return first };
 
@@ -285,7 +398,10 @@ fn search_folded(model: &ClusterModel) -> Result<Report, Doubt> {
     }
 }
 
-fn search_clouds(model: &ClusterModel, after_read: AfterRead) -> Result<Report, Doubt> {
+fn search_clouds<S: Checked>(
+    model: &ClusterModel<S>,
+    after_read: AfterRead,
+) -> Result<Report<S>, Doubt> {
     let folded = FoldedModel::new(model, after_read);
     model.progress.is_folded.store(true, Relaxed);
     let checker = wait(model, limited(model, folded.clone(), model.steps_max).spawn_bfs());
@@ -298,11 +414,11 @@ fn search_clouds(model: &ClusterModel, after_read: AfterRead) -> Result<Report, 
     if obstacle(model, &checker).is_some() {
         return Err(Doubt::TooLarge);
     }
-    Ok(Report { states: checker.unique_state_count(), is_folded: true, outcome: Outcome::Holds })
+    Ok(Report { is_folded: true, ..Report::new(checker.unique_state_count(), Outcome::Holds) })
 }
 
 /// Prepares a search of one form of a model, which stops at the first violation or after this many steps.
-fn limited<M>(model: &ClusterModel, form: M, steps_max: usize) -> CheckerBuilder<M>
+fn limited<S: Checked, M>(model: &ClusterModel<S>, form: M, steps_max: usize) -> CheckerBuilder<M>
 where
     M: Model<State: Hash + Send + Sync> + Send + Sync + 'static,
 {
@@ -311,11 +427,11 @@ where
 }
 
 /// Makes some random runs in one form of a model.
-fn random_runs<M, C: Chooser<M>>(
-    model: &ClusterModel,
+fn random_runs<S: Checked, M, C: Chooser<M>>(
+    model: &ClusterModel<S>,
     form: M,
     chooser: C,
-) -> impl Checker<M> + use<M, C>
+) -> impl Checker<M> + use<S, M, C>
 where
     M: Model + Send + Sync + 'static,
     M::State: Hash + Clone + PartialEq + Send + Sync,
@@ -330,22 +446,28 @@ where
 /// Chooses at random among the actions of the plain form that have an effect. After any other one, stateright
 /// would report a wrong path.
 #[derive(Clone)]
-struct EffectiveActions(ClusterModel);
+struct EffectiveActions<S: Checked>(ClusterModel<S>);
 
-impl Chooser<ClusterModel> for EffectiveActions {
-    type State = <UniformChooser as Chooser<ClusterModel>>::State;
+impl<S: Checked> Chooser<ClusterModel<S>> for EffectiveActions<S> {
+    type State = <UniformChooser as Chooser<ClusterModel<S>>>::State;
 
     fn new_state(&self, seed: u64) -> Self::State {
-        Chooser::<ClusterModel>::new_state(&UniformChooser, seed)
+        Chooser::<ClusterModel<S>>::new_state(&UniformChooser, seed)
     }
 
-    fn choose_initial_state(&self, _: &mut Self::State, _: &[State]) -> usize {
+    fn choose_initial_state(&self, _: &mut Self::State, _: &[State<S>]) -> usize {
         0
     }
 
-    fn choose_action(&self, random: &mut Self::State, state: &State, actions: &[Action]) -> usize {
+    fn choose_action(
+        &self,
+        random: &mut Self::State,
+        state: &State<S>,
+        actions: &[Action<S>],
+    ) -> usize {
         let count = actions.len();
-        let first = Chooser::<ClusterModel>::choose_action(&UniformChooser, random, state, actions);
+        let first =
+            Chooser::<ClusterModel<S>>::choose_action(&UniformChooser, random, state, actions);
 
         // If no action has an effect, the run ends whichever we choose.
         let mut indexes = (first..count).chain(0..first);
@@ -356,7 +478,10 @@ impl Chooser<ClusterModel> for EffectiveActions {
 }
 
 /// Returns the limit that a search has met, if any.
-fn obstacle<M: Model>(model: &ClusterModel, checker: &impl Checker<M>) -> Option<Obstacle> {
+fn obstacle<S: Checked, M: Model>(
+    model: &ClusterModel<S>,
+    checker: &impl Checker<M>,
+) -> Option<Obstacle> {
     if checker.max_depth() > model.cluster.run_length_max() {
         Some(Obstacle::EndlessRun)
     } else if checker.state_count() >= model.steps_max {
@@ -367,14 +492,37 @@ fn obstacle<M: Model>(model: &ClusterModel, checker: &impl Checker<M>) -> Option
 }
 
 /// Shortens a counterexample in a cluster that may be too large for the plain form.
-fn shorten_briefly(model: &ClusterModel, found: Counterexample) -> Outcome {
+fn shorten_briefly<S: Checked>(model: &ClusterModel<S>, found: Counterexample<S>) -> Outcome<S> {
+    // The plain form can search each of the models, even if that takes longer.
+    if model.cluster.is_large() {
+        return Outcome::Violated(Box::new(shorten(model, found)));
+    }
+
     let limited = ClusterModel { steps_max: SHORTENING_STEPS_MAX, ..model.clone() };
-    Outcome::Violated(Box::new(shorten(&limited, found)))
+    let found = shorten(&limited, found);
+    Outcome::Violated(Box::new(more_direct_run(model, &found).unwrap_or(found)))
+}
+
+/// Looks for a shorter run than one that reaches its wrong state only in its continuation. A search meets such
+/// a run early, because it does not count those steps, but most of them do not matter.
+fn more_direct_run<S: Checked>(
+    model: &ClusterModel<S>,
+    found: &Counterexample<S>,
+) -> Option<Counterexample<S>> {
+    if found.steps.len() == found.searched || found.findings[0].is_eventual {
+        return None;
+    }
+
+    let compact = CompactModel::without_continuations(model);
+    let checker = wait(model, limited(model, compact.clone(), QUICK_STEPS_MAX).spawn_bfs());
+    let path = checker.discoveries().into_values().next()?;
+    let direct = Counterexample::confirm(model, &compact.plain_run(&path.into_actions()))?;
+    (direct.steps.len() < found.steps.len()).then_some(direct)
 }
 
 /// Stateright keeps the last path that it has found, which need not be the shortest. So search again, with a
 /// lower depth limit each time, until no shorter path exists.
-fn shorten(model: &ClusterModel, mut found: Counterexample) -> Counterexample {
+fn shorten<S: Checked>(model: &ClusterModel<S>, mut found: Counterexample<S>) -> Counterexample<S> {
     loop {
         let checker = run_checker(model, found.searched);
         let Some(shorter) = Counterexample::from_checker(&checker) else {
@@ -388,7 +536,10 @@ fn shorten(model: &ClusterModel, mut found: Counterexample) -> Counterexample {
 }
 
 /// Searches the runs that have fewer steps than `length`.
-fn run_checker(model: &ClusterModel, length: usize) -> impl Checker<ClusterModel> + use<> {
+fn run_checker<S: Checked>(
+    model: &ClusterModel<S>,
+    length: usize,
+) -> impl Checker<ClusterModel<S>> + use<S> {
     // ANCHOR: checker
     let checker = model
         .clone()
@@ -402,7 +553,7 @@ fn run_checker(model: &ClusterModel, length: usize) -> impl Checker<ClusterModel
 }
 
 /// Waits for the end of a search, and publishes its progress meanwhile.
-fn wait<M: Model, C: Checker<M>>(model: &ClusterModel, checker: C) -> C {
+fn wait<S: Checked, M: Model, C: Checker<M>>(model: &ClusterModel<S>, checker: C) -> C {
     let mut pause = PAUSE_MIN;
     while !checker.is_done() {
         model.progress.states.store(checker.unique_state_count(), Relaxed);
@@ -412,10 +563,10 @@ fn wait<M: Model, C: Checker<M>>(model: &ClusterModel, checker: C) -> C {
     checker.join()
 }
 
-impl Report {
+impl<S: Checked> Report<S> {
     /// Creates the report of a search of the plain or the compact form.
-    pub fn new(states: usize, outcome: Outcome) -> Self {
-        Self { states, is_folded: false, outcome }
+    pub fn new(states: usize, outcome: Outcome<S>) -> Self {
+        Self { states, is_folded: false, absent: Vec::new(), outcome }
     }
 
     fn doubtful(doubt: Doubt) -> Self {

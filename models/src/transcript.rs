@@ -1,11 +1,12 @@
 //! A service that remembers the order of execution, for checkers. It is not meant for applications.
 
-use crate::script;
+use crate::{Checked, invariants::Invariant, own_properties, script};
 use chinwag_proto::{
     actor::Line,
     causal::{ClientId, RequestId, Update},
-    service::{AppliedUpdate, Encoding, Service},
+    service::{AppliedUpdate, Encoding, Request, Service},
 };
+use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -17,9 +18,16 @@ const FIRST_ALIAS: u8 = 101;
 /// A query returns the whole list, so a property can see exactly which updates a replica has applied, and in
 /// which order. This deliberately breaks the requirement of [`Service`] that concurrent updates commute:
 /// replicas that apply them in different orders have different transcripts.
-#[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[derive_where(PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[serde(transparent)]
-pub struct Transcript(pub Vec<u8>, #[serde(skip)] pub(crate) Repeats);
+pub struct Transcript(
+    pub Vec<u8>,
+    /// A constant of the cluster, and no part of the value.
+    #[serde(skip)]
+    #[derive_where(skip)]
+    pub(crate) Repeats,
+);
 
 /// The updates of a cluster that have the same operation as an earlier one, each with an unused number.
 ///
@@ -39,7 +47,8 @@ pub(crate) struct Repeat {
 impl Repeats {
     /// Finds the repeated operations in the scripts of all clients. Panics if these have over 256 updates.
     pub(crate) fn of(scripts: &[Vec<Line<Transcript>>]) -> Self {
-        let written: Vec<_> = scripts.iter().flatten().filter_map(script::written).collect();
+        let written: Vec<_> =
+            scripts.iter().flatten().filter_map(script::written).copied().collect();
         let numbers = (FIRST_ALIAS..=u8::MAX).chain(0..FIRST_ALIAS);
         let mut unused = numbers.filter(|number| !written.contains(number));
 
@@ -47,7 +56,7 @@ impl Repeats {
         let mut repeats = Vec::new();
         for (client, lines) in (0..).map(ClientId).zip(scripts) {
             for (index, line) in lines.iter().enumerate() {
-                let Some(op) = script::written(line) else { continue };
+                let Some(&op) = script::written(line) else { continue };
                 if earlier.contains(&op) {
                     let alias = unused.next().expect("there is a number for each update");
                     repeats.push(Repeat {
@@ -71,6 +80,19 @@ impl Repeats {
     }
 }
 
+/// Explains each repeated operation, in an indented line after a line break.
+impl fmt::Display for Repeats {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for Repeat { id, op, alias } in self.0 {
+            write!(
+                f,
+                "\n  The request {id:?} writes {op} again. Values and answers list it as {alias}."
+            )?;
+        }
+        Ok(())
+    }
+}
+
 impl Transcript {
     /// Returns the number under which this transcript lists an update.
     pub(crate) fn listed(&self, update: &Update<Self>) -> u8 {
@@ -90,6 +112,30 @@ impl Service for Transcript {
 
     fn answer(&self, (): &()) -> Vec<u8> {
         self.0.clone()
+    }
+}
+
+impl Checked for Transcript {
+    const REQUESTS: &str = "`write:N` and `independent:N`, with N from 0 to 255, and `read`";
+
+    /// A bulletin board. One client posts a message, one reads and replies, and one only reads.
+    const CLIENTS: &[&str] = &["write:1@rm0", "read write:2", "read read"];
+
+    fn request(word: &str) -> Option<Request<Self>> {
+        match word.split_once(':') {
+            Some(("write", number)) => Some(Request::Update(number.parse().ok()?)),
+            Some(("independent", number)) => Some(Request::Independent(number.parse().ok()?)),
+            None if word == "read" => Some(Request::Query(())),
+            _ => None,
+        }
+    }
+
+    fn invariants() -> Vec<Invariant> {
+        own_properties::invariants()
+    }
+
+    fn properties() -> Vec<own_properties::Property> {
+        own_properties::all()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Refuses a model with a setting or a property that a search would ignore. The chapter on stateright prints
 //! the lines that make the model, so readers change them.
 
-use crate::{model::ClusterModel, properties::is_liveness};
+use crate::{Checked, judge::is_liveness, model::ClusterModel};
 use stateright::{
     Model,
     actor::{LossyNetwork, Network},
@@ -13,7 +13,7 @@ const OWN_PLACE: &str = "Move it into the list in models/src/own_properties.rs";
 
 /// Fails unless every search obeys the settings of a model, and judges its properties. The error names the
 /// cause and a remedy.
-pub fn validate(model: &ClusterModel) -> Result<(), String> {
+pub fn validate<S: Checked>(model: &ClusterModel<S>) -> Result<(), String> {
     if let Some((setting, reason)) = ignored_setting(model) {
         return Err(format!(
             "undo your change of `{setting}` in models/src/model.rs, because {reason}"
@@ -23,7 +23,7 @@ pub fn validate(model: &ClusterModel) -> Result<(), String> {
 }
 
 /// Returns a setting of the `ActorModel` that some form would ignore, with the reason and the alternative.
-fn ignored_setting(model: &ClusterModel) -> Option<(&'static str, &'static str)> {
+fn ignored_setting<S: Checked>(model: &ClusterModel<S>) -> Option<(&'static str, &'static str)> {
     let system = &model.system;
 
     if !matches!(system.init_network, Network::UnorderedNonDuplicating(_)) {
@@ -54,7 +54,7 @@ fn ignored_setting(model: &ClusterModel) -> Option<(&'static str, &'static str)>
     None
 }
 
-fn validate_properties(model: &ClusterModel) -> Result<(), String> {
+fn validate_properties<S: Checked>(model: &ClusterModel<S>) -> Result<(), String> {
     if let Some(property) = model.system.properties.first() {
         let name = property.name;
         return Err(format!(
@@ -78,10 +78,7 @@ fn validate_properties(model: &ClusterModel) -> Result<(), String> {
     let mut known = BTreeSet::new();
     for name in names.chain(model.invariants.iter().map(|invariant| invariant.name)) {
         if !known.insert(name) {
-            return Err(format!(
-                "two properties have the name \"{name}\". Give yours another one, in \
-                 models/src/own_properties.rs"
-            ));
+            return Err(format!("two properties have the name \"{name}\". Give yours another one"));
         }
     }
     Ok(())

@@ -4,24 +4,24 @@
 //! model has a *witness*: a `sometimes` property, for which stateright must find an example.
 
 use crate::{
-    Transcript,
-    model::{ClusterModel, State},
-    properties::replicas,
+    Checked, Transcript,
+    model::{ClusterModel, Packet, State, in_flight, replicas},
 };
 use chinwag_proto::{
     Message,
     actor::ActorState,
-    causal::{ClientId, ReplicaId, RequestId},
+    causal::{ClientId, LogRecord, ReplicaId, RequestId},
     node::DurableState,
 };
+use derive_where::derive_where;
 
 /// A situation that occurs in some state of a model.
-#[derive(Clone, Copy, Debug)]
-pub struct Witness {
+#[derive_where(Clone, Copy, Debug)]
+pub struct Witness<S: Checked = Transcript> {
     /// The situation in words.
     pub name: &'static str,
     /// Returns whether a state shows the situation.
-    pub occurs: fn(&ClusterModel, &State) -> bool,
+    pub occurs: fn(&ClusterModel<S>, &State<S>) -> bool,
 }
 
 /// The witness of a cluster from the command line, whose purpose we do not know.
@@ -32,6 +32,44 @@ pub const SERVED_REQUEST: Witness = Witness {
             || state.actor_states.iter().any(|actor| !actor.answers().is_empty())
     },
 };
+
+/// Returns the situations that are hard for any service: a wait, two orders, and a duplicate.
+pub(crate) fn of_service<S: Checked>() -> [Witness<S>; 3] {
+    [
+        Witness {
+            name: "an update waits for its cause",
+            occurs: |_, state| replicas(state).any(|(_, replica)| replica.pending_count() > 0),
+        },
+        Witness {
+            name: "replicas apply concurrent updates in different orders",
+            occurs: |_, state| any_two(state, |a, b| has_more(a, b) && has_more(b, a)),
+        },
+        Witness {
+            name: "two replicas accept the same update",
+            occurs: |_, state| {
+                any_two(state, |a, b| {
+                    let is_twin = |ours: &LogRecord<S>, theirs: &LogRecord<S>| {
+                        ours.update.id == theirs.update.id && ours.origin != theirs.origin
+                    };
+                    a.log().any(|ours| b.log().any(|theirs| is_twin(&ours, &theirs)))
+                })
+            },
+        },
+    ]
+}
+
+/// Returns whether any two replicas of a state meet a condition.
+fn any_two<S: Checked>(
+    state: &State<S>,
+    condition: impl Fn(&DurableState<S>, &DurableState<S>) -> bool,
+) -> bool {
+    replicas(state).any(|(_, a)| replicas(state).any(|(_, b)| condition(a, b)))
+}
+
+/// Returns whether a replica has applied an update that has not reached the other one.
+fn has_more<S: Checked>(replica: &DurableState<S>, other: &DurableState<S>) -> bool {
+    replica.executed().any(|(id, _)| other.causal.is_new(id))
+}
 
 // ---- hard cases for a consistent service ----
 
@@ -93,6 +131,15 @@ pub(crate) const CRASH_WITH_WAITING_QUERY: Witness = Witness {
 pub(crate) const RETRY_OF_BLOCKED_UPDATE: Witness = Witness {
     name: "a client retries an update that is logged but not applied",
     occurs: |_, state| arriving_updates(state).any(|(replica, id)| replica.known(id).waiting),
+};
+
+pub(crate) const READ_ONLY_IS_BEHIND: Witness = Witness {
+    name: "a read-only replica refuses an update, and holds a query back",
+    occurs: |model, state| {
+        let is_refusal = |sent: &Packet| matches!(sent.msg.0, Message::Refused { .. });
+        in_flight(state).any(is_refusal)
+            && waiting_queries(state).any(|(at, _)| model.cluster.read_only().any(|id| id == at))
+    },
 };
 
 // ---- hard cases for convergence ----

@@ -8,7 +8,7 @@ import os
 import re
 import sys
 
-from chromium import Chromium
+from chromium import Chromium, says
 from explorer import Explorer, at, equal
 
 SINGLE_PASS = "#model=counter&bug=scans+blocked+updates+only+once&find=nothing+stays+blocked+once+its+dependencies+are+met"
@@ -221,6 +221,39 @@ def stateright_shows_each_kind_of_violation(page, program, pictures):
             explorer.close()
 
 
+def stateright_always_shows_a_step_or_says_why_not(page, program, pictures):
+    explorer = Explorer(program, "--model", "failover", "--seeded-bug", "never fails over", addresses=2)
+    try:
+        page.look(1280, 800)
+        page.open(explorer.base)
+        page.wait(says("main", "At the start:"))
+
+        for wrong in ["#/steps/0/99", "#/steps/0?offset=9", "#/nowhere"]:
+            page.evaluate(f"location.hash = '{wrong}'")
+            page.wait(says(".wrong-link", wrong) + " && document.querySelector('main').offsetHeight === 0")
+            page.click(".wrong-link a")
+            page.wait("document.querySelector('main').offsetHeight > 0")
+
+        # The run is longer than its box, and its last step loses a message.
+        page.evaluate(f"location = '{explorer.stateright}'")
+        page.wait(says("main", "This is its last step."))
+        for part in [".names", "text.lost:nth-last-of-type(2)"]:
+            assert page.evaluate(f"""(() => {{
+                const [box, part] = ['.diagram', '.diagram {part}'].map(
+                    (where) => document.querySelector(where).getBoundingClientRect());
+                return part.top >= box.top - 1 && part.bottom <= box.bottom + 1;
+            }})()"""), part
+        if pictures:
+            page.picture(os.path.join(pictures, "stateright-long.png"))
+
+        # One step before the first, as after the key Up there. The list of steps must stay.
+        steps = explorer.stateright.split("#/steps")[1].count("/")
+        page.evaluate(f"location.hash += '?offset={steps}'")
+        page.wait(says("main", "At the start:") + " && " + says(".path-list", "the network loses"))
+    finally:
+        explorer.close()
+
+
 def main():
     directory, chromium = sys.argv[1:3]
     pictures = sys.argv[3] if len(sys.argv) > 3 else None
@@ -241,6 +274,7 @@ def main():
         it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures)
         equal(page.problems, [])
         stateright_shows_each_kind_of_violation(page, os.path.join(directory, "check"), pictures)
+        stateright_always_shows_a_step_or_says_why_not(page, os.path.join(directory, "check"), pictures)
         print("ok files, example runs, strangers, a phone, stateright's own")
     finally:
         page.close()

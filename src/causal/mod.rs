@@ -77,7 +77,8 @@
 //! request, the response, and its share of the gossip. Acknowledgements, pulls and retries come on top of
 //! that if no other gossip does their work. A larger G ([`ReplicaManager::batch`]) saves messages,
 //! and updates spread more slowly. If most requests are queries, add read-only replicas. They run the same
-//! handlers, but get updates only by gossip, and nobody waits for them (`membership/read_replicas.rs`).
+//! handlers, but get updates only by gossip ([`is_read_only`](crate::node::ReplicaNode::is_read_only)). A
+//! server's *read replicas* go further, because nobody keeps records for them (`membership/read_replicas.rs`).
 //!
 //! Concurrent updates are applied in any order, and after any delay. So this protocol alone suits neither a
 //! bank account, which two withdrawals could overdraw, nor data that must be current, as in a conference.

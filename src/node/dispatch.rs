@@ -44,6 +44,10 @@ pub struct ReplicaNode {
     /// Whether gossip includes the timestamp table, which matters if two replicas can reach each other only
     /// through a third. The host omits the table while the cluster is healthy.
     pub relays: bool,
+    /// Whether it is one of the textbook's *read-only replicas*, which refuse updates and get them only by
+    /// gossip. Unlike a [read replica](ReplicaNode::is_read_replica), it is a member, so its peers keep each
+    /// record until it has that.
+    pub is_read_only: bool,
     /// Whether its gossip names the members that leave. Only [`HeldReplies`](crate::node::HeldReplies) needs
     /// that.
     pub reports_leaves: bool,
@@ -130,6 +134,7 @@ impl ReplicaNode {
             batch: 0,
             pulls: true,
             relays: true,
+            is_read_only: false,
             reports_leaves: true,
             limits,
             window: None,
@@ -238,9 +243,10 @@ impl ReplicaNode {
             return UpdateClass::Duplicate;
         }
 
-        // Read replicas, removed members and leaving members accept no updates. See
+        // Read-only replicas, read replicas, removed members and leaving members accept no updates. See
         // `docs/learn/corner-cases.md#c23-read-replicas`.
-        if !self.is_voter(replica)
+        if self.is_read_only
+            || !self.is_voter(replica)
             || !self.rules.may_record(replica.leave_request().is_some())
             || replica.is_closed(self.rules, self.id)
         {

@@ -1,66 +1,73 @@
 //! The model that stateright's explorer serves, and the text that it shows for each step. `explore.rs` starts
-//! the explorer.
+//! the explorer, and `diagram.rs` draws a run.
 //!
 //! A state of this model is a whole run, so a page can name a violation that an earlier step has had. It has
 //! none of the properties: stateright's list calls each property safe for which its own search has kept no
 //! counterexample. Each step is judged as in the terminal instead, by [`Counterexample::after`].
 
-use crate::{notation, plan};
+use crate::{diagram, notation, plan};
 use chinwag_models::{
+    Checked,
     counterexample::{Counterexample, Step},
-    model::{Action, ClusterModel, State},
+    model::{Action, ClusterModel, State, in_flight},
 };
 use stateright::{Model, Path, Property, actor::Id};
 use std::{
     fmt,
     hash::{Hash, Hasher},
-    panic::{self, AssertUnwindSafe},
     sync::{Arc, Mutex, OnceLock},
 };
 
-const STYLE: &str = include_str!("page.css");
-
 /// A model with the runs that a reader has looked at.
 #[derive(Clone)]
-pub struct ExploredModel {
-    start: Run,
+pub struct ExploredModel<S: Checked> {
+    start: Run<S>,
 }
 
 /// The steps from the initial state up to one page.
 #[derive(Clone)]
-pub struct Run(Arc<Node>);
+pub struct Run<S: Checked>(Arc<Node<S>>);
 
-struct Node {
-    setting: Arc<Setting>,
-    steps: Vec<Step>,
+struct Node<S: Checked> {
+    setting: Arc<Setting<S>>,
+    steps: Vec<Step<S>>,
     /// The violations before the last step.
-    earlier: Vec<Arc<Counterexample>>,
+    earlier: Vec<Arc<Counterexample<S>>>,
     /// These, and any violation in the last step.
-    violations: OnceLock<Vec<Arc<Counterexample>>>,
+    violations: OnceLock<Vec<Arc<Counterexample<S>>>>,
     /// The run after each action so far. Stateright repeats all steps of a run for each of its requests.
-    next: Mutex<Vec<(Action, Option<Run>)>>,
+    next: Mutex<Vec<(Action<S>, Option<Run<S>>)>>,
 }
 
 /// What all pages have in common.
-struct Setting {
-    model: ClusterModel,
-    initial: State,
+struct Setting<S: Checked> {
+    model: ClusterModel<S>,
+    initial: State<S>,
     /// The description of the cluster, its bounds and its seeded bug.
     caption: String,
 }
 
+/// How much of a state a page shows.
+#[derive(Clone, Copy, PartialEq)]
+enum Detail {
+    /// The tables of each actor.
+    Tables,
+    /// Also the timers and the messages in flight.
+    Complete,
+}
+
 /// An action that a page offers.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Choice {
-    action: Action,
+pub struct Choice<S: Checked> {
+    action: Action<S>,
     /// Whether the search would not take it, and only the continuation of a counterexample does.
     is_beyond_bounds: bool,
 }
 
-impl ExploredModel {
-    pub fn new(model: ClusterModel, seeded_bug: Option<&str>) -> Self {
+impl<S: Checked> ExploredModel<S> {
+    pub fn new(model: ClusterModel<S>, seeded_bug: Option<&str>) -> Self {
         let bound = model.cluster.gossip_in_flight;
-        let mut caption = plan::describe(&model.cluster);
+        let mut caption = plan::describe(&model.cluster, model.repeats);
         caption += &format!(
             "\n  Gossip timers pause while the gossip in flight is at its bound of {bound} (--in-flight)."
         );
@@ -72,7 +79,7 @@ impl ExploredModel {
     }
 
     /// Returns the part of a URL that opens the last step of a counterexample, such as `#/steps/0/2/1`.
-    pub fn link(&self, counterexample: &Counterexample) -> String {
+    pub fn link(&self, counterexample: &Counterexample<S>) -> String {
         let mut link = String::from("#/steps/0");
         let mut run = self.start.clone();
 
@@ -85,19 +92,19 @@ impl ExploredModel {
     }
 }
 
-impl Model for ExploredModel {
-    type State = Run;
-    type Action = Choice;
+impl<S: Checked> Model for ExploredModel<S> {
+    type State = Run<S>;
+    type Action = Choice<S>;
 
-    fn init_states(&self) -> Vec<Run> {
+    fn init_states(&self) -> Vec<Run<S>> {
         vec![self.start.clone()]
     }
 
-    fn actions(&self, run: &Run, actions: &mut Vec<Choice>) {
+    fn actions(&self, run: &Run<S>, actions: &mut Vec<Choice<S>>) {
         actions.extend(run.choices());
     }
 
-    fn next_state(&self, run: &Run, choice: Choice) -> Option<Run> {
+    fn next_state(&self, run: &Run<S>, choice: Choice<S>) -> Option<Run<S>> {
         run.after(&choice.action)
     }
 
@@ -107,49 +114,53 @@ impl Model for ExploredModel {
         vec![Property::sometimes("a run begins", |_, _| true)]
     }
 
-    fn format_action(&self, choice: &Choice) -> String {
+    fn format_action(&self, choice: &Choice<S>) -> String {
         let remark = if choice.is_beyond_bounds { " (only in the continuation)" } else { "" };
         self.start.model().format_action(&choice.action) + remark
     }
 
-    fn format_step(&self, run: &Run, choice: Choice) -> Option<String> {
-        Some(run.after(&choice.action)?.describe())
+    fn format_step(&self, run: &Run<S>, choice: Choice<S>) -> Option<String> {
+        Some(run.after(&choice.action)?.describe(Detail::Tables))
     }
 
-    fn as_svg(&self, path: Path<Run, Choice>) -> Option<String> {
+    fn as_svg(&self, path: Path<Run<S>, Choice<S>>) -> Option<String> {
         let run = path.last_state();
 
-        let mut html = format!("<style>{STYLE}</style>");
+        let mut html = String::new();
         for violation in run.violations().iter().rev() {
-            let name = violation.property().replace('&', "&amp;").replace('<', "&lt;");
+            let name = diagram::escape(violation.property());
             html += &format!("<div class='violated'>Violated: {name}.</div>");
         }
-        Some(format!("{html}<div class='diagram'>{}</div>", run.diagram().unwrap_or_default()))
+        Some(html + &diagram::draw(run.model(), run.state_after(0), &run.0.steps))
     }
 }
 
-impl Run {
-    fn new(setting: Arc<Setting>, steps: Vec<Step>, earlier: Vec<Arc<Counterexample>>) -> Self {
+impl<S: Checked> Run<S> {
+    fn new(
+        setting: Arc<Setting<S>>,
+        steps: Vec<Step<S>>,
+        earlier: Vec<Arc<Counterexample<S>>>,
+    ) -> Self {
         let (violations, next) = Default::default();
         Self(Arc::new(Node { setting, steps, earlier, violations, next }))
     }
 
-    fn model(&self) -> &ClusterModel {
+    fn model(&self) -> &ClusterModel<S> {
         &self.0.setting.model
     }
 
     /// Returns the state after this number of steps.
-    fn state_after(&self, steps: usize) -> &State {
+    fn state_after(&self, steps: usize) -> &State<S> {
         self.0.steps[..steps].last().map_or(&self.0.setting.initial, |step| &step.state)
     }
 
-    fn state(&self) -> &State {
+    fn state(&self) -> &State<S> {
         self.state_after(self.0.steps.len())
     }
 
     /// Returns the actions within the bounds, and then the next step of each counterexample that this run
     /// has followed so far.
-    fn choices(&self) -> Vec<Choice> {
+    fn choices(&self) -> Vec<Choice<S>> {
         let mut offered = Vec::new();
         self.model().actions(self.state(), &mut offered);
         let within_bounds = offered.len();
@@ -168,13 +179,13 @@ impl Run {
     }
 
     /// Returns whether each step of this run is that of a counterexample.
-    fn follows(&self, counterexample: &Counterexample) -> bool {
+    fn follows(&self, counterexample: &Counterexample<S>) -> bool {
         let Some(steps) = counterexample.steps.get(..self.0.steps.len()) else { return false };
         steps.iter().zip(&self.0.steps).all(|(theirs, ours)| theirs.action == ours.action)
     }
 
     /// Returns the run with one more step, or `None` if the action has no effect.
-    fn after(&self, action: &Action) -> Option<Self> {
+    fn after(&self, action: &Action<S>) -> Option<Self> {
         let mut known = self.0.next.lock().expect("the model catches a handler's panic");
         if let Some((_, next)) = known.iter().find(|(tried, _)| tried == action) {
             return next.clone();
@@ -190,7 +201,7 @@ impl Run {
 
     /// Returns the violations of the run. As in a search, the first one is also the last, unless it only
     /// wastes disks or the network.
-    fn violations(&self) -> &[Arc<Counterexample>] {
+    fn violations(&self) -> &[Arc<Counterexample<S>>] {
         self.0.violations.get_or_init(|| {
             let mut violations = self.0.earlier.clone();
             let mut model = self.model().clone();
@@ -205,7 +216,7 @@ impl Run {
     }
 
     /// Writes the text of the page: the violations, the model, the tables of every actor, and the notation.
-    fn describe(&self) -> String {
+    fn describe(&self, detail: Detail) -> String {
         let mut text = String::new();
         for violation in self.violations().iter().rev() {
             text += &self.describe_violation(violation);
@@ -231,20 +242,49 @@ impl Run {
             };
             text += &format!("{name}{change}\n{actor:#?}\n\n");
         }
+        if detail == Detail::Complete {
+            text += &self.describe_timers_and_messages();
+        }
 
         // The notation must cover the list of steps, the choices and the diagram too.
         let choices = self.choices().into_iter().map(|choice| choice.action);
         let mut shown = text.clone();
         for action in self.0.steps.iter().map(|step| step.action.clone()).chain(choices) {
             shown += &format!("{}\n", self.model().format_action(&action));
-            if let Action::SelectRandom { random, .. } = action {
-                shown += &format!("Random({random:?}): {:?}\n", random.1);
-            }
         }
         format!("{text}Notation, by example:\n{}", notation::explain(&shown))
     }
 
-    fn describe_violation(&self, violation: &Counterexample) -> String {
+    fn describe_timers_and_messages(&self) -> String {
+        let (model, state) = (self.model(), self.state());
+
+        let mut timers = Vec::new();
+        for (index, set) in state.timers_set.iter().enumerate() {
+            let name = model.name(Id::from(index));
+            timers.extend(set.iter().map(|timer| format!("  {name}: {timer:?}\n")));
+        }
+
+        let mut messages = Vec::new();
+        for packet in in_flight(state) {
+            let (from, to) = (model.name(packet.src), model.name(packet.dst));
+            messages.push(format!("  {from} to {to}: {:?}\n", packet.msg));
+        }
+        for (index, choices) in state.random_choices.iter().enumerate() {
+            let from = model.name(Id::from(index));
+            let requests = choices.map.values().filter_map(|options| options.first());
+            messages.extend(
+                requests.map(|(_, request)| format!("  {from} to any replica: {request:?}\n")),
+            );
+        }
+
+        let list = |mut lines: Vec<String>| {
+            lines.sort();
+            if lines.is_empty() { "  none\n".into() } else { lines.concat() }
+        };
+        format!("Timers:\n{}\nMessages in flight:\n{}\n", list(timers), list(messages))
+    }
+
+    fn describe_violation(&self, violation: &Counterexample<S>) -> String {
         let Counterexample { searched, steps, .. } = violation;
         let moment = if *searched == 0 { "the start".into() } else { format!("step {searched}") };
 
@@ -267,60 +307,23 @@ impl Run {
         };
         format!("VIOLATED: {}\n{}\n{place}\n\n", violation.headline(), violation.reasons())
     }
-
-    /// Lets stateright draw the sequence diagram of the run.
-    fn diagram(&self) -> Option<String> {
-        let actions = self.0.steps.iter().map(|step| &step.action);
-        let path = Path::from_actions(&Replay(self), self.state_after(0).clone(), actions)?;
-
-        // Drawing a run calls its handlers again. A panic there must not stop the explorer.
-        panic::catch_unwind(AssertUnwindSafe(|| self.model().system.as_svg(path))).ok()?
-    }
 }
 
 /// The explorer shows this for the initial state, and for the others under "Complete State?".
-impl fmt::Debug for Run {
+impl<S: Checked> fmt::Debug for Run<S> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.0.steps.is_empty() { f.write_str(&self.describe()) } else { self.state().fmt(f) }
+        f.write_str(&self.describe(Detail::Complete))
     }
 }
 
-impl PartialEq for Run {
+impl<S: Checked> PartialEq for Run<S> {
     fn eq(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 }
 
-impl Hash for Run {
+impl<S: Checked> Hash for Run<S> {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
         Arc::as_ptr(&self.0).hash(hasher);
-    }
-}
-
-/// A model with just the steps of one run. Stateright makes a [`Path`] only from the actions of a model.
-struct Replay<'a>(&'a Run);
-
-impl Replay<'_> {
-    fn steps_from(&self, state: &State) -> impl Iterator<Item = &Step> {
-        let steps = self.0.0.steps.iter().enumerate();
-        steps.filter(move |(index, _)| self.0.state_after(*index) == state).map(|(_, step)| step)
-    }
-}
-
-impl Model for Replay<'_> {
-    type State = State;
-    type Action = Action;
-
-    fn init_states(&self) -> Vec<State> {
-        vec![self.0.state_after(0).clone()]
-    }
-
-    fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        actions.extend(self.steps_from(state).map(|step| step.action.clone()));
-    }
-
-    fn next_state(&self, state: &State, action: Action) -> Option<State> {
-        let step = self.steps_from(state).find(|step| step.action == action)?;
-        Some(step.state.clone())
     }
 }

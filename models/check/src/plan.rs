@@ -6,11 +6,12 @@ use crate::{
     watch::{self, ProgressLine, Search},
 };
 use chinwag_models::{
+    Checked, Repeats, Transcript,
     clusters::Cluster,
+    judge,
     model::{ClusterModel, Form},
     programs::{self, Scope},
-    properties,
-    search::{self, Obstacle, Outcome, Report},
+    search::{Obstacle, Outcome, Report},
 };
 use std::{
     io::{self, Write},
@@ -27,67 +28,93 @@ const WASTEFUL_STEPS_MAX: usize = 6_000_000;
 
 /// All that a command searches.
 #[derive(Clone)]
-pub struct Plan {
+pub struct Plan<S: Checked = Transcript> {
     /// Some or all of the models, or one cluster from the command line.
-    pub models: Vec<ClusterModel>,
+    pub models: Vec<ClusterModel<S>>,
+    /// The way to search each of these.
+    pub search_model: Search<S>,
     /// The scopes of the programs. There are none if the command names its models or a cluster.
     pub scopes: Vec<Scope>,
     /// The programs of these scopes, the shortest first.
-    pub programs: Vec<ClusterModel>,
+    pub programs: Vec<ClusterModel<S>>,
+    /// The way to search each of these.
+    pub search_program: Search<S>,
     /// The whole name of the seeded bug, if there is one.
     pub seeded_bug: Option<&'static str>,
     /// Whether the command sets the limit on the steps of a search.
     pub has_own_limit: bool,
+    /// The words that start this program, for the beginning of a suggested command.
+    pub command: String,
     /// The options that concern every cluster, each after a space, for the end of a suggested command.
     pub arguments: String,
 }
 
 /// The worst outcome of a plan's searches, and the model that has had it.
-pub struct Worst {
-    pub model: ClusterModel,
-    pub outcome: Outcome,
+pub struct Worst<S: Checked> {
+    pub model: ClusterModel<S>,
+    pub outcome: Outcome<S>,
 }
 
-impl Plan {
+/// The result of all searches of a plan.
+pub struct Searched<S: Checked> {
+    pub worst: Worst<S>,
+    pub absent: Vec<Absence>,
+}
+
+/// A hard situation that a search has looked for in vain.
+pub struct Absence {
+    /// The name of the cluster.
+    pub model: &'static str,
+    pub situation: &'static str,
+}
+
+impl<S: Checked> Plan<S> {
     /// Searches up to the first violation, without the liveness properties that are named in `waived`.
-    pub fn search(&self, waived: &[&'static str]) -> Result<Worst> {
+    pub fn search(&self, waived: &[&'static str]) -> Result<Searched<S>> {
         let mut models: Vec<_> = self.models.iter().map(|model| model.without(waived)).collect();
         models.iter_mut().for_each(|model| self.allow_for_waste(model));
         if let [model] = &models[..]
             && !is_model(&model.cluster)
         {
-            return Ok(Worst { model: model.clone(), outcome: search_own(model)? });
+            let Report { outcome, absent, .. } = search_own(model, self.search_model)?;
+            let absent =
+                absent.iter().map(|situation| Absence { model: model.cluster.name, situation });
+            return Ok(Searched {
+                worst: Worst { model: model.clone(), outcome },
+                absent: absent.collect(),
+            });
         }
 
         // One queue keeps all threads busy while the last models are searched.
         let programs: Vec<_> = self.programs.iter().map(|model| model.without(waived)).collect();
-        let mut jobs = Vec::from_iter(models.iter().map(|model| (model, search::search as Search)));
-        jobs.extend(programs.iter().map(|model| (model, search::search_program as Search)));
+        let mut jobs = Vec::from_iter(models.iter().map(|model| (model, self.search_model)));
+        jobs.extend(programs.iter().map(|model| (model, self.search_program)));
         let reports = watch::start_searches(&jobs);
         let (of_models, of_programs) = reports.split_at(models.len());
 
-        let worst = await_models(&models, of_models)?;
-        if programs.is_empty() || ends_the_plan(&worst.outcome) {
-            return Ok(worst);
+        let mut searched = await_models(&models, of_models)?;
+        if programs.is_empty() || ends_the_plan(&searched.worst.outcome) {
+            return Ok(searched);
         }
 
         print_scopes(&self.scopes)?;
-        match await_programs(&programs, of_programs)? {
-            Some(program) if ends_the_plan(&program.outcome) => Ok(program),
-            Some(program) if matches!(worst.outcome, Outcome::Holds) => Ok(program),
-            _ => Ok(worst),
+        if let Some(program) = await_programs(&programs, of_programs)?
+            && (ends_the_plan(&program.outcome) || matches!(searched.worst.outcome, Outcome::Holds))
+        {
+            searched.worst = program;
         }
+        Ok(searched)
     }
 
     /// Raises a low default limit on the steps of a model in which a property is waived.
-    pub fn allow_for_waste(&self, model: &mut ClusterModel) {
+    pub fn allow_for_waste(&self, model: &mut ClusterModel<S>) {
         if !model.waived.is_empty() && !self.has_own_limit {
             model.steps_max = model.steps_max.max(WASTEFUL_STEPS_MAX);
         }
     }
 
     /// Returns the arguments that select the cluster of this model again, with the same options.
-    pub fn arguments_for(&self, model: &ClusterModel) -> String {
+    pub fn arguments_for(&self, model: &ClusterModel<S>) -> String {
         let cluster = &model.cluster;
         if is_model(cluster) {
             return format!(" --model {}{}", cluster.name, self.arguments);
@@ -104,7 +131,7 @@ impl Plan {
     }
 }
 
-impl Worst {
+impl<S: Checked> Worst<S> {
     /// Returns the property that the counterexample violates, if it only wastes disks or the network. A
     /// further search without that property can then judge the others.
     pub fn waste(&self) -> Option<&'static str> {
@@ -114,12 +141,16 @@ impl Worst {
 }
 
 /// Prints a line for each model, up to the first violation.
-fn await_models(models: &[ClusterModel], reports: &[Receiver<Report>]) -> Result<Worst> {
+fn await_models<S: Checked>(
+    models: &[ClusterModel<S>],
+    reports: &[Receiver<Report<S>>],
+) -> Result<Searched<S>> {
     let mut out = io::stdout();
     writeln!(
         out,
         "Stateright searches all states of small clusters, in which messages are lost and reordered.\n\
-         Each has bounds on its requests, its retries and the gossip in flight, which --list shows.\n"
+         Each has bounds on its requests, its retries and the gossip in flight, which --list shows.\n\
+         A * marks the states of the compact form, each of which stands for several plain ones.\n"
     )?;
     writeln!(
         out,
@@ -128,22 +159,22 @@ fn await_models(models: &[ClusterModel], reports: &[Receiver<Report>]) -> Result
     )?;
 
     let mut worst = Worst { model: models[0].clone(), outcome: Outcome::Holds };
+    let mut absences = Vec::new();
     for (model, report) in models.iter().zip(reports) {
         let Cluster { name, replicas, witness, .. } = model.cluster;
-        let Report { states, outcome, .. } = watch::wait_for(model, name, report);
+        let Report { states, absent, outcome, .. } = watch::wait_for(model, name, report);
 
-        // Some situations need what a waived property promises, such as an empty log. The search has still
-        // judged all states of this protocol.
-        let is_excused = !model.waived.is_empty();
-        let (result, outcome) = match outcome {
-            Outcome::Vacuous(missed) if is_excused && missed == witness.name => {
-                ("absent", Outcome::Holds)
-            }
-            Outcome::Holds => ("ok", outcome),
-            Outcome::Violated(_) | Outcome::Vacuous(_) => ("failed", outcome),
-            Outcome::Unfinished(_) => ("?", outcome),
+        // A protocol can avoid a hard situation. The search has still judged all of its states.
+        let result = match outcome {
+            Outcome::Holds if absent.is_empty() => "ok",
+            Outcome::Holds => "absent",
+            Outcome::Violated(_) | Outcome::Vacuous(_) => "failed",
+            Outcome::Unfinished(_) => "?",
         };
-        writeln!(out, "  {name:<15} {replicas:>8} {states:>7}  {result:<6} {}", witness.name)?;
+        absences.extend(absent.iter().map(|situation| Absence { model: name, situation }));
+
+        let mark = if is_plain(model) { ' ' } else { '*' };
+        writeln!(out, "  {name:<15} {replicas:>8} {states:>7}{mark} {result:<6} {}", witness.name)?;
 
         if !matches!(outcome, Outcome::Holds) {
             worst = Worst { model: model.clone(), outcome };
@@ -152,7 +183,12 @@ fn await_models(models: &[ClusterModel], reports: &[Receiver<Report>]) -> Result
             break;
         }
     }
-    Ok(worst)
+    Ok(Searched { worst, absent: absences })
+}
+
+/// Returns whether the states that the search of a model has counted are those of the plain form.
+fn is_plain<S: Checked>(model: &ClusterModel<S>) -> bool {
+    model.form == Form::Plain || model.progress.plain_form_reason.get().is_some()
 }
 
 fn print_scopes(scopes: &[Scope]) -> Result<()> {
@@ -181,10 +217,10 @@ pub fn describe_scopes(scopes: &[Scope]) -> String {
 
 /// Prints a line for each number of requests. Returns the first program that fails, or else the first one
 /// without a verdict.
-fn await_programs(
-    programs: &[ClusterModel],
-    reports: &[Receiver<Report>],
-) -> Result<Option<Worst>> {
+fn await_programs<S: Checked>(
+    programs: &[ClusterModel<S>],
+    reports: &[Receiver<Report<S>>],
+) -> Result<Option<Worst<S>>> {
     let mut reports = reports.iter();
     let mut unknown = Vec::new();
 
@@ -229,7 +265,7 @@ fn await_programs(
 
 /// Returns whether no further search should follow. After any other failure, a later search may still find a
 /// counterexample, which is more informative.
-fn ends_the_plan(outcome: &Outcome) -> bool {
+fn ends_the_plan<S: Checked>(outcome: &Outcome<S>) -> bool {
     match outcome {
         Outcome::Holds | Outcome::Vacuous(_) => false,
         Outcome::Violated(_) => true,
@@ -244,33 +280,35 @@ pub fn must_exit(obstacle: Obstacle) -> bool {
         | Obstacle::EndlessRun
         | Obstacle::IncompleteHash
         | Obstacle::Nondeterminism
+        | Obstacle::Encoding
         | Obstacle::Doubt(_) => false,
         Obstacle::Memory | Obstacle::Hang | Obstacle::Panic => true,
     }
 }
 
 /// Prints a cluster from the command line, and the number of its states.
-fn search_own(model: &ClusterModel) -> Result<Outcome> {
+fn search_own<S: Checked>(model: &ClusterModel<S>, search: Search<S>) -> Result<Report<S>> {
     let mut out = io::stdout();
-    writeln!(out, "{}", describe(&model.cluster))?;
+    writeln!(out, "{}", describe(&model.cluster, model.repeats))?;
     if let Some(omissions) = own_cluster::omissions(&model.cluster) {
         writeln!(out, "{omissions}")?;
     }
-    if let Some(name) = properties::on_whole_state(model).first() {
+    if let Some(name) = judge::on_whole_state(model).first() {
         writeln!(
             out,
             "The property \"{name}\" may look at the whole state, which only the plain form has.\n\
-             That is far slower. Keep the cluster as small as those that --list shows."
+             That is far slower. Keep the cluster small, or state the property as an `Invariant`."
         )?;
     }
     writeln!(out)?;
 
-    let Report { states, is_folded, outcome } = watch::search(model);
+    let report = watch::search(model, search);
+    let Report { states, is_folded, ref outcome, .. } = report;
     if is_folded {
         if let Outcome::Holds = outcome {
             print_coverage_of_folded_form(&model.cluster, states)?;
         }
-        return Ok(outcome);
+        return Ok(report);
     }
 
     // The verdict explains a doubt that has remained.
@@ -284,8 +322,7 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
     }
 
     // Random runs count no states.
-    let is_plain = model.form == Form::Plain || model.progress.plain_form_reason.get().is_some();
-    let form = if is_plain { "plain" } else { "compact" };
+    let form = if is_plain(model) { "plain" } else { "compact" };
     if states > 0 {
         writeln!(out, "Stateright has reached {states} states of the {form} form.")?;
     }
@@ -306,7 +343,7 @@ fn search_own(model: &ClusterModel) -> Result<Outcome> {
             "It has also made random runs of {random_steps} steps in all, without a violation."
         )?;
     }
-    Ok(outcome)
+    Ok(report)
 }
 
 fn print_coverage_of_folded_form(cluster: &Cluster, states: usize) -> Result<()> {
@@ -352,11 +389,11 @@ pub fn is_model(cluster: &Cluster) -> bool {
 }
 
 /// Describes a cluster in several lines, below a heading.
-pub fn describe(cluster: &Cluster) -> String {
+pub fn describe(cluster: &Cluster, repeats: Repeats) -> String {
     match cluster.name {
-        own_cluster::NAME => format!("Your cluster:\n{cluster:#}"),
-        programs::NAME => format!("The program:\n{cluster:#}"),
-        name => format!("Model `{name}`: {}\n{cluster}", cluster.witness.name),
+        own_cluster::NAME => format!("Your cluster:\n{cluster:#}{repeats}"),
+        programs::NAME => format!("The program:\n{cluster:#}{repeats}"),
+        name => format!("Model `{name}`: {}\n{cluster}{repeats}", cluster.witness.name),
     }
 }
 

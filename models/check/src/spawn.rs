@@ -3,13 +3,15 @@
 //! As in the lecture note, a *replica manager* (`rm0`) is a replica, and a *front end* (`fe0`) is a client.
 
 use crate::{Exit, Result, state_file::StateFile};
-use chinwag_models::{Transcript, script};
+use chinwag_models::{Checked, script};
 use chinwag_proto::{
     Effects, Event, Message, Sender,
-    actor::{ActorState, GossipActor, Line, Role},
+    actor::{ActorState, GossipActor, Line, Role, Sortable},
     causal::{FrontEnd, FrontEndState, ReplicaId, Routing, Timestamp},
     membership::MEMBERS_MAX,
     node::{DurableState, Handlers, Input, ReplicaNode, ReplicaState, Steps},
+    service::{self, Datum},
+    storage::encoding,
 };
 use clap::{Args, value_parser};
 use serde::{Deserialize, Serialize};
@@ -24,12 +26,18 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+/// Maximum size of a datagram over IPv4, in bytes.
+const DATAGRAM_BYTES_MAX: usize = 65_507;
+
 #[derive(Args)]
 pub struct Options {
     /// A replica manager, such as rm0, or a front end, such as fe0
     actor: String,
-    /// The requests of a front end, such as `write:7 read@rm2`; @rm2 names the replica to try first
+    /// The requests of a front end; a suffix such as @rm2 names the replica to try first
     requests: Vec<String>,
+    /// Let this replica refuse updates, so that it gets them only by gossip
+    #[arg(long)]
+    read_only: bool,
     /// The number of replicas
     #[arg(long, default_value_t = 3, value_name = "N")]
     #[arg(value_parser = value_parser!(u16).range(1..=MEMBERS_MAX as i64))]
@@ -51,7 +59,7 @@ pub struct Options {
 }
 
 /// The state that a front end keeps between commands.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Session {
     seen: Timestamp,
     /// Distinguishes the requests of this process from those of the front end's earlier processes.
@@ -59,7 +67,7 @@ struct Session {
 }
 
 /// Runs a replica until it is stopped, or a front end until it has all responses.
-pub fn spawn(options: &Options) -> Result<Exit> {
+pub fn spawn<S: Checked>(options: &Options) -> Result<Exit> {
     let index = options.index()?;
     let address = options.addresses[index];
 
@@ -71,24 +79,35 @@ pub fn spawn(options: &Options) -> Result<Exit> {
             options.actor
         )
     })?;
-    let actor = options.load_actor(index)?;
+    let actor = options.load_actor::<S>(index)?;
     drop(reserved);
 
     if let Role::Client { .. } = actor.role {
         give_up_after(Duration::from_secs(options.timeout));
     }
 
-    // ANCHOR: spawn
     // This returns only after a panic, whose message has been printed.
     let _ = stateright::actor::spawn(
-        |message| postcard::to_vec(message).map_err(|_| "cannot be encoded"),
-        |bytes| postcard::from_bytes(bytes).map_err(|_| "is no message"),
+        encode_datagram,
+        |bytes| encoding::decode::<S, _>(bytes).map_err(|error| error.to_string()),
         |_| unreachable!("the actor does not use stateright's storage"),
-        |_| Err("nothing is stored"),
+        |_| Err("nothing is stored".into()),
         vec![(address, actor)],
     );
-    // ANCHOR_END: spawn
     Err(format!("{} has stopped", options.actor).into())
+}
+
+/// Encodes a message. Stateright would drop one that it cannot send without a word, so this prints the reason.
+fn encode_datagram<S: Checked>(message: &Sortable<S>) -> std::result::Result<Vec<u8>, String> {
+    let reason = match encoding::encode::<S, _>(message) {
+        Ok(bytes) if bytes.len() <= DATAGRAM_BYTES_MAX => return Ok(bytes),
+        Ok(bytes) => {
+            format!("it has {} bytes, and a datagram holds {DATAGRAM_BYTES_MAX}", bytes.len())
+        }
+        Err(error) => error.to_string(),
+    };
+    eprintln!("error: cannot send the {}: {reason}", message.0.kind());
+    Err(reason)
 }
 
 /// Ends the process with [`Exit::Unknown`] if it is still running after `timeout`.
@@ -128,9 +147,9 @@ impl Options {
     }
 
     /// Returns the actor, with the state that its previous process has left.
-    fn load_actor(&self, index: usize) -> Result<GossipActor<Transcript>> {
+    fn load_actor<S: Checked>(&self, index: usize) -> Result<GossipActor<S>> {
         let (replicas, clients) = self.addresses.split_at(self.replicas.into());
-        let file = StateFile::new(&self.dir, &self.actor);
+        let file = StateFile::<S>::new(&self.dir, &self.actor);
 
         let mut actor =
             GossipActor::cluster(self.replicas, vec![Vec::new(); clients.len()]).swap_remove(index);
@@ -142,7 +161,13 @@ impl Options {
             Role::Replica { .. } if !self.requests.is_empty() => {
                 return Err("only a front end, such as fe0, makes requests".into());
             }
-            Role::Replica { initial, .. } => *initial = Arc::new(file.load(replicas, &**initial)?),
+            Role::Replica { node, initial } => {
+                node.is_read_only = self.read_only;
+                *initial = Arc::new(file.load(replicas, &**initial)?);
+            }
+            Role::Client { .. } if self.read_only => {
+                return Err("only a replica, such as rm2, can be --read-only".into());
+            }
             Role::Client { front_end, seen, script } => {
                 *script = self.script()?;
 
@@ -162,43 +187,49 @@ impl Options {
         Ok(actor)
     }
 
-    fn script(&self) -> Result<Vec<Line<Transcript>>> {
-        let words: Vec<_> = self.requests.iter().flat_map(|text| text.split_whitespace()).collect();
-        if words.is_empty() {
-            return Err("a front end needs requests, such as `write:7 read@rm2`".into());
+    fn script<S: Checked>(&self) -> Result<Vec<Line<S>>> {
+        let last = self.replicas - 1;
+        let usage = format!(
+            "The requests are {}. Append @rm0 to @rm{last} to choose a replica",
+            S::REQUESTS
+        );
+
+        let mut script = Vec::new();
+        for word in self.requests.iter().flat_map(|text| text.split_whitespace()) {
+            let line = script::parse::<S>(word, self.replicas).filter(script::is_request);
+            let line = line.ok_or_else(|| format!("`{word}` is not a request. {usage}"))?;
+
+            // Each replica would refuse it, and the front end would go on trying.
+            if let Some(Err(reason)) = script::written(&line).map(service::validate::<S>) {
+                return Err(format!("the service refuses `{word}`: {reason}").into());
+            }
+            script.push(line);
         }
 
-        let lines = words.iter().map(|word| {
-            script::parse(word, self.replicas).filter(script::is_write_or_read).ok_or_else(|| {
-                let last = self.replicas - 1;
-                format!(
-                    "`{word}` is not a request: use `read` or `write:N`, with N from 0 to 255. Append @rm0 \
-                     to @rm{last} to choose a replica"
-                )
-                .into()
-            })
-        });
-        lines.collect()
+        if script.is_empty() {
+            return Err(format!("a front end needs requests. {usage}").into());
+        }
+        Ok(script)
     }
 }
 
 /// Wraps the protocol's handlers, so that each step is saved and printed before its messages are sent.
 ///
 /// Stateright has no way to stop an actor, so these steps also end the process.
-struct ProcessSteps {
+struct ProcessSteps<S> {
     name: String,
-    file: StateFile,
+    file: StateFile<S>,
 }
 
-impl ProcessSteps {
-    fn save(&self, state: &impl Serialize) {
+impl<S: Checked> ProcessSteps<S> {
+    fn save(&self, state: &impl Datum) {
         if let Err(error) = self.file.save(state) {
             eprintln!("error: {error}. The outcome of the last request is unknown");
             process::exit(Exit::Unknown as i32);
         }
     }
 
-    fn print_input(&self, input: &Input<Transcript>) {
+    fn print_input(&self, input: &Input<S>) {
         match input {
             Input::Message(Sender::Replica(from), message) => {
                 self.print(&format!(" <- {from:?}: {message:?}"))
@@ -210,7 +241,7 @@ impl ProcessSteps {
         }
     }
 
-    fn print_state(&self, state: &ReplicaState<Transcript>) {
+    fn print_state(&self, state: &ReplicaState<S>) {
         self.print(&format!(": {:?}", ActorState::Replica(state.clone())));
     }
 
@@ -220,13 +251,13 @@ impl ProcessSteps {
     }
 }
 
-impl Steps<Transcript> for ProcessSteps {
+impl<S: Checked> Steps<S> for ProcessSteps<S> {
     fn start(
         &self,
         node: &ReplicaNode,
-        saved: DurableState<Transcript>,
-        fx: &mut Effects<Transcript>,
-    ) -> ReplicaState<Transcript> {
+        saved: DurableState<S>,
+        fx: &mut Effects<S>,
+    ) -> ReplicaState<S> {
         let state = Handlers.start(node, saved, fx);
         self.print_state(&state);
         state
@@ -235,9 +266,9 @@ impl Steps<Transcript> for ProcessSteps {
     fn replica(
         &self,
         node: &ReplicaNode,
-        state: &mut ReplicaState<Transcript>,
-        input: Input<Transcript>,
-    ) -> Effects<Transcript> {
+        state: &mut ReplicaState<S>,
+        input: Input<S>,
+    ) -> Effects<S> {
         self.print_input(&input);
         let fx = Handlers.replica(node, state, input);
 
@@ -258,9 +289,9 @@ impl Steps<Transcript> for ProcessSteps {
     fn client(
         &self,
         front_end: &FrontEnd,
-        state: &mut FrontEndState<Transcript>,
-        input: Input<Transcript>,
-    ) -> Effects<Transcript> {
+        state: &mut FrontEndState<S>,
+        input: Input<S>,
+    ) -> Effects<S> {
         let seen_before = state.ts.clone();
         let fx = Handlers.client(front_end, state, input.clone());
 

@@ -4,34 +4,39 @@
 //! as a first start. A replica that was killed at the wrong moment would then reuse sequence numbers.
 
 use crate::Result;
-use chinwag_proto::storage::encoding::take_from_bytes;
-use serde::{Serialize, de::DeserializeOwned};
+use chinwag_proto::{
+    service::{Datum, Service},
+    storage::encoding,
+};
 use std::{
     fs::{self, File},
     io::Write,
+    marker::PhantomData,
     net::SocketAddrV4,
     path::{Path, PathBuf},
 };
 
 /// The file `ACTOR.state`. Beside it, `ACTOR.peers` records that the actor has run, and with which replicas.
 #[derive(Clone)]
-pub struct StateFile {
+pub struct StateFile<S> {
     dir: PathBuf,
     path: PathBuf,
+    /// The service, whose encoding the file has.
+    service: PhantomData<S>,
 }
 
-impl StateFile {
+impl<S: Service> StateFile<S> {
     pub fn new(dir: &Path, actor: &str) -> Self {
-        Self { dir: dir.to_owned(), path: dir.join(actor).with_extension("state") }
+        Self {
+            dir: dir.to_owned(),
+            path: dir.join(actor).with_extension("state"),
+            service: PhantomData,
+        }
     }
 
     /// Returns the saved state, which is `initial` at the first start of the actor. Fails if the file is lost
     /// or unreadable, or belongs to other replicas.
-    pub fn load<T: Serialize + DeserializeOwned>(
-        &self,
-        replicas: &[SocketAddrV4],
-        initial: &T,
-    ) -> Result<T> {
+    pub fn load<T: Datum>(&self, replicas: &[SocketAddrV4], initial: &T) -> Result<T> {
         let dir = self.dir.display();
         fs::create_dir_all(&self.dir)
             .map_err(|error| format!("cannot create {dir}: {error}; try --dir"))?;
@@ -61,12 +66,12 @@ impl StateFile {
     }
 
     /// Replaces the saved state. After a crash at any moment, the file has the old state or the new one.
-    pub fn save(&self, state: &impl Serialize) -> Result<()> {
-        self.replace(&self.path, &postcard::to_vec(state)?)
+    pub fn save<T: Datum>(&self, state: &T) -> Result<()> {
+        self.replace(&self.path, &encoding::encode::<S, T>(state)?)
     }
 
-    fn read<T: DeserializeOwned>(&self) -> Result<T> {
-        Ok(take_from_bytes(&fs::read(&self.path)?)?.0)
+    fn read<T: Datum>(&self) -> Result<T> {
+        Ok(encoding::decode::<S, T>(&fs::read(&self.path)?)?)
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> Result<()> {

@@ -1,113 +1,143 @@
-//! Prints the verdict of `check`, with the counterexample or the reason why there is no verdict. `plan.rs`
-//! does the searches.
+//! Prints the verdict of `check`, with the counterexample. `plan.rs` does the searches, and `obstacles.rs`
+//! says why one has given no verdict.
 
 use crate::{
-    Exit, Result, notation, own_cluster,
-    plan::{self, Plan, Worst, describe, is_model},
+    Exit, Result, notation, obstacles, own_cluster,
+    plan::{self, Absence, Plan, Searched, Worst, describe, is_model},
 };
 use chinwag_models::{
-    clusters::CLUSTERS,
+    Checked, Transcript,
+    clusters::{CLUSTERS, Cluster, Feature},
     counterexample::Counterexample,
-    folded::Doubt,
-    model::{ClusterModel, Form},
+    judge::{self, Finding},
+    model::ClusterModel,
     own_properties,
     programs::{self, Scope},
-    properties::{self, COLLECTION, CONSISTENCY, CONVERGENCE, Finding, GUARANTEES, Guarantee},
-    search::{Obstacle, Outcome},
+    properties::{
+        COLLECTION, CONSISTENCY, CONVERGENCE, FORGETTING, GUARANTEES, Guarantee, READ_ONLY,
+    },
+    search::Outcome,
 };
-use stateright::Model;
-use std::{
-    collections::BTreeSet,
-    io::{self, Write},
-};
+use stateright::{Expectation, Model};
+use std::io::{self, Write};
 
 /// The limit of each verdict that something holds.
 const NO_MORE: &str = "This says nothing about larger clusters.";
 
-const SHRINK: &str = "\
-Or search a smaller cluster of your own. Each of these saves a large factor:
-  - name the replica of a request, as in `read@rm1`, because the search otherwise tries all of them
-  - take away a replica, a request, or a feature
-  - lower --retries, if you have any";
-
 /// The results of all searches of a plan.
-struct Verdict<'a> {
-    plan: &'a Plan,
+struct Verdict<'a, S: Checked> {
+    plan: &'a Plan<S>,
     /// The result of the last search.
-    last: Worst,
+    last: Worst<S>,
+    /// The hard situations that the last search has not found.
+    absent: Vec<Absence>,
     /// The violations that any of the searches has found.
     findings: Vec<Finding>,
     /// The place of the last counterexample.
     failed_in: Option<String>,
 }
 
-/// Searches all that a plan has, and prints the verdict.
-pub fn verify(plan: &Plan) -> Result<Exit> {
-    let mut waived = Vec::new();
-    let mut findings = Vec::new();
-    let mut failed_in = None;
-
-    let last = loop {
-        let worst = plan.search(&waived)?;
-        print_outcome(plan, &worst)?;
-        if let Outcome::Violated(run) = &worst.outcome {
-            findings.extend_from_slice(&run.findings);
-            failed_in = Some(place(&worst.model));
-        }
-
-        let Some(waste) = worst.waste() else { break worst };
-        waived.push(waste);
-        writeln!(
-            io::stdout(),
-            "\nThe other guarantees may still hold, so the search begins again for them.\n"
-        )?;
-    };
-
-    let verdict = Verdict { plan, last, findings, failed_in };
+/// Searches all that a plan has, and prints the verdict on the protocol.
+pub fn verify_protocol(plan: &Plan) -> Result<Exit> {
+    let verdict = Verdict::search(plan)?;
     verdict.print_guarantees()?;
     verdict.print_own_properties()?;
-    verdict.print_last_lines()
+
+    let model = &verdict.last.model;
+    let lacks_property = GUARANTEES.iter().any(|one| missing_property(model, one).is_some());
+    let exit = verdict.print_result(lacks_property)?;
+    verdict.print_absences()?;
+
+    let mut out = io::stdout();
+    if let (Exit::Passed, Some(first)) = (exit, plan.scopes.first())
+        && first.requests < programs::SIZE_MAX
+    {
+        writeln!(out, "For one more request in every scope, add --size {}.", first.requests + 1)?;
+    }
+    writeln!(
+        out,
+        "For the rest of the protocol and the store, run check-all: cargo run -p chinwag-check-all"
+    )?;
+    Ok(exit)
+}
+
+/// Searches the cluster of a plan, and prints the verdict on the properties of its service.
+pub fn verify_service<S: Checked>(plan: &Plan<S>) -> Result<Exit> {
+    let model = &plan.models[0];
+    let names = names_of_own_properties(model);
+    if names.is_empty() {
+        return Err(format!(
+            "`{}` has no property to check. Add `invariants` or `properties` to its `impl Checked`",
+            S::name()
+        )
+        .into());
+    }
+
+    let mut out = io::stdout();
+    let verdict = Verdict::search(plan)?;
+    if let Outcome::Holds = verdict.last.outcome {
+        writeln!(out, "\nThe hard situations:")?;
+        for name in &model.witnesses {
+            let is_absent = verdict.absent.iter().any(|absence| absence.situation == *name);
+            writeln!(out, "  {:<7} {name}", if is_absent { "unseen" } else { "seen" })?;
+        }
+    }
+
+    writeln!(out, "\nThe properties of `{}`:", S::name())?;
+    verdict.print_properties(&names)?;
+
+    let exit = verdict.print_result(/* lacks_property */ false)?;
+    if matches!(exit, Exit::Passed) && !verdict.absent.is_empty() {
+        writeln!(
+            out,
+            "It may say nothing about an unseen situation either. To reach all of them, let one client make \
+             two updates and another\none a third, at any of two replicas, with --retries 1."
+        )?;
+    }
+    Ok(exit)
 }
 
 /// Prints the cluster in which a search has not passed, and the counterexample or the reason.
-fn print_outcome(plan: &Plan, Worst { model, outcome }: &Worst) -> Result<()> {
+fn print_outcome<S: Checked>(plan: &Plan<S>, Worst { model, outcome }: &Worst<S>) -> Result<()> {
     let mut out = io::stdout();
     let cluster = &model.cluster;
-    let arguments = plan.arguments_for(model);
+    let (command, arguments) = (&plan.command, plan.arguments_for(model));
 
     // The search of a cluster from the command line has printed it already.
     if cluster.name != own_cluster::NAME && !matches!(outcome, Outcome::Holds) {
-        writeln!(out, "\n{}", describe(cluster))?;
+        writeln!(out, "\n{}", describe(cluster, model.repeats))?;
     }
     match outcome {
         Outcome::Holds => return Ok(()),
         Outcome::Violated(run) => print_counterexample(run)?,
-        Outcome::Vacuous(name) if *name == cluster.witness.name => writeln!(
-            out,
-            "\nThis model never reaches its situation, as witnesses.rs defines it, so it shows nothing."
-        )?,
         Outcome::Vacuous(name) => {
             writeln!(out, "\nNo state within the bounds of this model satisfies \"{name}\".")?
         }
-        Outcome::Unfinished(obstacle) => writeln!(out, "\n{}", explain(*obstacle, model))?,
+        Outcome::Unfinished(obstacle) => {
+            writeln!(out, "\n{}", obstacles::explain(*obstacle, model))?
+        }
     }
 
     if cluster.name == programs::NAME {
-        writeln!(out, "To search only this program: cargo run --bin check --{arguments}")?;
+        writeln!(out, "To search only this program: {command}{arguments}")?;
     }
     if let Outcome::Violated(_) = outcome {
-        writeln!(out, "To see it in a browser: cargo run --bin check -- explore{arguments}")?;
+        writeln!(out, "To see it in a browser: {command} explore{arguments}")?;
     }
     Ok(())
 }
 
-impl Verdict<'_> {
+impl Verdict<'_, Transcript> {
     fn print_guarantees(&self) -> Result<()> {
         let mut out = io::stdout();
 
         writeln!(out, "\nThe guarantees of the gossip architecture:")?;
         for guarantee in &GUARANTEES {
             let text = guarantee.text;
+            if text == READ_ONLY && !self.has_any(|cluster| cluster.has(Feature::ReadOnly)) {
+                continue;
+            }
+
             let fails = self.findings.iter().any(|finding| finding.violation.breaks == Some(text));
 
             match self.reason_to_skip(guarantee) {
@@ -122,27 +152,49 @@ impl Verdict<'_> {
 
     /// Returns the reason why the searches have had nothing to judge for a guarantee, if that is so.
     fn reason_to_skip(&self, guarantee: &Guarantee) -> Option<String> {
-        let mut clusters = self.plan.models.iter().map(|model| &model.cluster);
-
         if let Some(name) = missing_property(&self.last.model, guarantee) {
             Some(format!("the property \"{name}\" is missing"))
-        } else if guarantee.text == CONSISTENCY && !clusters.any(|cluster| cluster.has_read()) {
+        } else if guarantee.text == CONSISTENCY && !self.has_any(Cluster::has_read) {
             Some("no client reads".into())
-        } else if [CONVERGENCE, COLLECTION].contains(&guarantee.text)
-            && !clusters.any(|cluster| cluster.has_write())
+        } else if [CONVERGENCE, COLLECTION, READ_ONLY].contains(&guarantee.text)
+            && !self.has_any(Cluster::has_write)
         {
             Some("no client writes".into())
+        } else if guarantee.text == FORGETTING && !self.has_any(Cluster::has_acknowledgement) {
+            Some("no client writes after its own write".into())
+        } else if guarantee.text == READ_ONLY && !self.has_any(Cluster::may_write_at_read_only) {
+            Some("no update goes to one".into())
         } else {
             None
         }
+    }
+
+    /// Returns whether the plan has a model or a program of this kind.
+    fn has_any(&self, is_wanted: fn(&Cluster) -> bool) -> bool {
+        self.plan.models.iter().chain(&self.plan.programs).any(|model| is_wanted(&model.cluster))
+    }
+
+    /// Names each model that has passed without reaching its hard situation.
+    fn print_absences(&self) -> Result<()> {
+        if !matches!(self.last.outcome, Outcome::Holds) || !is_model(&self.plan.models[0].cluster) {
+            return Ok(());
+        }
+
+        for Absence { model, situation } in &self.absent {
+            writeln!(
+                io::stdout(),
+                "The model `{model}` never reaches its hard situation, so it shows less than it should: \
+                 {situation}."
+            )?;
+        }
+        Ok(())
     }
 
     fn print_own_properties(&self) -> Result<()> {
         let mut out = io::stdout();
         let model = &self.plan.models[0];
 
-        let mut names = Vec::from_iter(model.invariants.iter().map(|invariant| invariant.name));
-        names.extend(properties::added(model).iter().map(|property| property.name));
+        let names = names_of_own_properties(model);
         let mut skipped = own_properties::names();
         skipped.retain(|name| !names.contains(name));
         if !names.is_empty() || !skipped.is_empty() {
@@ -154,20 +206,54 @@ impl Verdict<'_> {
         for name in skipped {
             writeln!(out, "  SKIPPED {name} (not judged, because a number is written twice)")?;
         }
-        for name in names {
-            let is_missed = matches!(self.last.outcome, Outcome::Vacuous(missed) if missed == name);
-            let fails = is_missed || self.findings.iter().any(|finding| finding.property == name);
-            writeln!(out, "  {:<7} {name}", self.word(fails))?;
-        }
+        self.print_properties(&names)?;
 
         if !self.plan.programs.is_empty() && matches!(self.last.outcome, Outcome::Holds) {
-            for name in properties::on_whole_state(model) {
+            let situations = judge::added_with(model, Expectation::Sometimes);
+            for name in [judge::on_whole_state(model), situations].concat() {
                 writeln!(
                     out,
                     "\"{name}\" is judged only in the models, because it may look at the whole state.\n\
                      An `Invariant` or an `eventually` is judged in the programs too."
                 )?;
             }
+        }
+        Ok(())
+    }
+}
+
+impl<'a, S: Checked> Verdict<'a, S> {
+    /// Searches all that a plan has, and prints each counterexample.
+    fn search(plan: &'a Plan<S>) -> Result<Self> {
+        let mut waived = Vec::new();
+        let mut findings = Vec::new();
+        let mut failed_in = None;
+
+        loop {
+            let Searched { worst, absent } = plan.search(&waived)?;
+            print_outcome(plan, &worst)?;
+            if let Outcome::Violated(run) = &worst.outcome {
+                findings.extend_from_slice(&run.findings);
+                failed_in = Some(place(&worst.model.cluster));
+            }
+
+            let Some(waste) = worst.waste() else {
+                return Ok(Self { plan, last: worst, absent, findings, failed_in });
+            };
+            waived.push(waste);
+            writeln!(
+                io::stdout(),
+                "\nThe other guarantees may still hold, so the search begins again for them.\n"
+            )?;
+        }
+    }
+
+    /// Prints a line for each of the reader's properties with these names.
+    fn print_properties(&self, names: &[&str]) -> Result<()> {
+        for &name in names {
+            let is_missed = matches!(self.last.outcome, Outcome::Vacuous(missed) if missed == name);
+            let fails = is_missed || self.findings.iter().any(|finding| finding.property == name);
+            writeln!(io::stdout(), "  {:<7} {name}", self.word(fails))?;
         }
         Ok(())
     }
@@ -184,10 +270,9 @@ impl Verdict<'_> {
         }
     }
 
-    fn print_last_lines(&self) -> Result<Exit> {
-        let mut out = io::stdout();
+    /// Prints the line that sums up the searches. They give no pass if a guarantee `lacks_property`.
+    fn print_result(&self, lacks_property: bool) -> Result<Exit> {
         let Worst { model, outcome } = &self.last;
-        let lacks_property = GUARANTEES.iter().any(|one| missing_property(model, one).is_some());
 
         let (exit, verdict) = match (&self.failed_in, outcome) {
             (Some(place), Outcome::Holds) => (
@@ -198,7 +283,7 @@ impl Verdict<'_> {
                 Exit::Failed,
                 format!(
                     "FAILED in {failed_in}. For the rest, the search of {} is not complete.",
-                    place(model)
+                    place(&model.cluster)
                 ),
             ),
             (Some(place), Outcome::Violated(_) | Outcome::Vacuous(_)) => {
@@ -215,23 +300,14 @@ impl Verdict<'_> {
                 (Exit::Passed, format!("PASSED in {}. {NO_MORE}", self.searched()))
             }
             (None, Outcome::Violated(_) | Outcome::Vacuous(_)) => {
-                (Exit::Failed, format!("FAILED in {}.", place(model)))
+                (Exit::Failed, format!("FAILED in {}.", place(&model.cluster)))
             }
-            (None, Outcome::Unfinished(_)) => {
-                (Exit::Unknown, format!("UNKNOWN: the search of {} is not complete.", place(model)))
-            }
+            (None, Outcome::Unfinished(_)) => (
+                Exit::Unknown,
+                format!("UNKNOWN: the search of {} is not complete.", place(&model.cluster)),
+            ),
         };
-        writeln!(out, "\n{verdict}")?;
-
-        if let (Exit::Passed, Some(first)) = (exit, self.plan.scopes.first())
-            && first.requests < programs::SIZE_MAX
-        {
-            writeln!(out, "For longer programs, add --size {}.", first.requests + 1)?;
-        }
-        writeln!(
-            out,
-            "For the rest of the protocol and the store, run check-all: cargo run -p chinwag-check-all"
-        )?;
+        writeln!(io::stdout(), "\n{verdict}")?;
         Ok(exit)
     }
 
@@ -239,7 +315,7 @@ impl Verdict<'_> {
     fn searched(&self) -> String {
         let Plan { models, scopes, programs, .. } = self.plan;
         if !is_model(&models[0].cluster) {
-            return place(&models[0]);
+            return place(&models[0].cluster);
         }
 
         let models = format!("{} of {} models", models.len(), CLUSTERS.len());
@@ -253,24 +329,28 @@ impl Verdict<'_> {
 /// States the sizes of the scopes. The text has a line break.
 fn sizes(scopes: &[Scope]) -> String {
     let mut plain = Vec::new();
-    let mut others = BTreeSet::new();
-    for scope @ Scope { replicas, requests, .. } in scopes {
-        if scope.is_plain() {
-            plain.push(format!("{} with {replicas} replicas", plan::requests(*requests)));
-        } else {
-            others.insert(*requests);
-        }
+    for scope in scopes.iter().filter(|scope| scope.is_plain()) {
+        plain.push(format!("{} with {} replicas", plan::requests(scope.requests), scope.replicas));
     }
 
     let plain = plain.join(", ");
-    let (Some(min), Some(max)) = (others.first(), others.last()) else { return plain };
-    let range = if min < max { format!("{min} to ") } else { String::new() };
-    format!("{plain},\nand {range}{} with faults and other features", plan::requests(*max))
+    match programs::size_of_pairs(scopes) {
+        Some(size) => format!(
+            "{plain}.\nEvery two faults and features have met in programs of up to {}",
+            plan::requests(size)
+        ),
+        None => format!("{plain}.\nSome faults and features have not met each other"),
+    }
 }
 
-/// Names the cluster of a model in a sentence.
-fn place(model: &ClusterModel) -> String {
-    let cluster = &model.cluster;
+/// Returns the names of a reader's invariants and properties.
+fn names_of_own_properties<S: Checked>(model: &ClusterModel<S>) -> Vec<&'static str> {
+    let invariants = model.invariants.iter().map(|invariant| invariant.name);
+    invariants.chain(judge::added(model).into_iter().map(|property| property.name)).collect()
+}
+
+/// Names a cluster in a sentence.
+fn place(cluster: &Cluster) -> String {
     match cluster.name {
         name if is_model(cluster) => format!("the model `{name}`"),
         programs::NAME => format!("a program of {}", plan::requests(cluster.requests())),
@@ -285,7 +365,7 @@ fn missing_property(model: &ClusterModel, guarantee: &Guarantee) -> Option<&'sta
     guarantee.properties.iter().copied().find(is_missing)
 }
 
-fn print_counterexample(run: &Counterexample) -> Result<()> {
+fn print_counterexample<S: Checked>(run: &Counterexample<S>) -> Result<()> {
     let mut out = io::stdout();
     let steps = run.to_string();
 
@@ -294,65 +374,4 @@ fn print_counterexample(run: &Counterexample) -> Result<()> {
     let which = if run.is_shortest { "The shortest run of this model" } else { "A run" };
     writeln!(out, "{which}, with the new state of an actor below each step:\n{steps}")?;
     Ok(())
-}
-
-/// Says why a search has given up, and how to go on.
-pub fn explain(obstacle: Obstacle, model: &ClusterModel) -> String {
-    let steps_max = model.steps_max;
-    let reason = match obstacle {
-        Obstacle::StepLimit => format!(
-            "it has reached its limit of {steps_max} steps without a violation.\n\
-             If you have changed the protocol, look for a variable that grows without a limit.\n\
-             To go on, raise the limit, for example with --steps-max {}.\n{SHRINK}",
-            steps_max.saturating_mul(10)
-        ),
-        Obstacle::Memory => format!(
-            "the memory is nearly full. It has reported no violation so far.\n\
-             To go on, close other programs, or use a machine with more memory.\n{SHRINK}"
-        ),
-        Obstacle::EndlessRun => {
-            "a run reaches ever new states.\nLook for a variable that grows without a limit.".into()
-        }
-        Obstacle::IncompleteHash => {
-            "a `Hash` ignores a part of a state or of a message, so stateright skips states.\n\
-             Hash all that `==` compares."
-                .into()
-        }
-        Obstacle::Doubt(doubt) => return explain_doubt(doubt, model),
-        Obstacle::Nondeterminism => "a handler has had different results for the same input.\n\
-             Look for a random number, a clock, a `static` or the order of a `HashMap`."
-            .into(),
-        Obstacle::Hang => "a handler does not return.\nLook for an endless loop.".into(),
-        Obstacle::Panic => "of the panic above.".into(),
-    };
-    format!("The search has given up, because {reason}")
-}
-
-/// Says why the folded form has given no verdict, what else the search has tried, and how to go on.
-fn explain_doubt(doubt: Doubt, model: &ClusterModel) -> String {
-    let bound = model.cluster.gossip_in_flight;
-    let mut text = format!("The folded form gives no verdict, because {doubt}.\n");
-
-    if model.form != Form::Folded {
-        text += &format!(
-            "A weaker search, with a bound of {bound} on the gossip in flight, has found no violation. \
-             That is no pass.\n"
-        );
-    }
-    if doubt == Doubt::TooLarge {
-        text += &format!(
-            "If you have changed the protocol, look for a variable that grows without a limit.\n\
-             A higher --steps-max than {} may help.\n{SHRINK}",
-            model.steps_max
-        );
-    } else if model.form == Form::Folded {
-        text += "To look for a counterexample, leave out --folded.";
-    } else {
-        text += &format!(
-            "To look further, search this cluster with --in-flight {}. For a verdict only within a bound, \
-             search it with --plain.",
-            bound + 1
-        );
-    }
-    text
 }

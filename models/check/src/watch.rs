@@ -2,9 +2,9 @@
 //! fills the memory. `plan.rs` prints their results.
 
 use chinwag_models::{
-    memory,
+    Checked, memory,
     model::ClusterModel,
-    search::{self, Obstacle, Outcome, Report},
+    search::{Obstacle, Outcome, Report},
 };
 use std::{
     io::{self, IsTerminal, Write},
@@ -31,7 +31,7 @@ const STEP_SECONDS_MAX: usize = 10;
 const FREED_STATES_PER_SECOND: usize = 50_000;
 
 /// A way to search one model.
-pub type Search = fn(&ClusterModel) -> Report;
+pub type Search<S> = fn(&ClusterModel<S>) -> Report<S>;
 
 /// Returns the number of threads that search.
 fn threads() -> usize {
@@ -39,13 +39,15 @@ fn threads() -> usize {
 }
 
 /// Searches one model, and waits for its report.
-pub fn search(model: &ClusterModel) -> Report {
-    wait_for(model, model.cluster.name, &start_searches(&[(model, search::search)])[0])
+pub fn search<S: Checked>(model: &ClusterModel<S>, search: Search<S>) -> Report<S> {
+    wait_for(model, model.cluster.name, &start_searches(&[(model, search)])[0])
 }
 
 /// Searches the models in parallel, and returns a receiver for each report. Once the receivers are dropped,
 /// each thread stops after its current search.
-pub fn start_searches(models: &[(&ClusterModel, Search)]) -> Vec<Receiver<Report>> {
+pub fn start_searches<S: Checked>(
+    models: &[(&ClusterModel<S>, Search<S>)],
+) -> Vec<Receiver<Report<S>>> {
     let mut jobs = Vec::new();
     let mut reports = Vec::new();
     for &(model, search) in models {
@@ -71,7 +73,11 @@ pub fn start_searches(models: &[(&ClusterModel, Search)]) -> Vec<Receiver<Report
 
 /// Waits for the report of a running search, and shows its progress behind the `label`. Stateright cannot
 /// stop a search, so after [`Obstacle::Memory`] or [`Obstacle::Hang`] the caller must end the process.
-pub fn wait_for(model: &ClusterModel, label: &str, report: &Receiver<Report>) -> Report {
+pub fn wait_for<S: Checked>(
+    model: &ClusterModel<S>,
+    label: &str,
+    report: &Receiver<Report<S>>,
+) -> Report<S> {
     let states = || model.progress.states.load(Relaxed);
     let is_folded = || model.progress.is_folded.load(Relaxed);
     let mut line = ProgressLine::new(states());
@@ -96,7 +102,7 @@ pub fn wait_for(model: &ClusterModel, label: &str, report: &Receiver<Report>) ->
             break Obstacle::Memory;
         }
     };
-    Report { states: states(), is_folded: is_folded(), outcome: Outcome::Unfinished(obstacle) }
+    Report { is_folded: is_folded(), ..Report::new(states(), Outcome::Unfinished(obstacle)) }
 }
 
 /// A line that shows the progress once a second, if standard error is a terminal. Dropping it erases the

@@ -9,5 +9,6 @@ mod invariants;
 mod own_cluster;
 mod programs;
 mod properties;
+mod service;
 mod udp;
 mod verdict;

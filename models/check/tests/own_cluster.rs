@@ -67,6 +67,56 @@ fn early_message_of_a_client_excuses_a_wait() {
 }
 
 #[test]
+fn later_client_can_tell_an_earlier_one() {
+    let scripts = ["--client=listen read", "--client=write:1 tell:0"];
+
+    check(&scripts, 0);
+    let text = check(&[&scripts[..], &["--seeded-bug=ignores other clients"]].concat(), 1);
+
+    assert!(text.contains("fe0 knows of update 1, but then reads []"), "{text}");
+}
+
+#[test]
+fn restarted_client_keeps_its_timestamp_and_renumbers() {
+    let script = "--client=write:1@rm0 restart read@rm1";
+
+    let text = check(&[script, "--seeded-bug=drops queries"], 1);
+
+    assert!(text.contains("rm1 receives from fe0: query fe0#1.0 () after [1,0]"), "{text}");
+    assert!(text.contains("waits forever for its request fe0#1.0, `read@rm1`"), "{text}");
+}
+
+#[test]
+fn independent_update_follows_those_before_a_restart() {
+    let script = "--client=write:1@rm0 restart independent:2@rm1";
+
+    let text = check(&[script, "--seeded-bug=ignores missing dependencies"], 1);
+
+    assert!(text.contains("update 2 before its cause, update 1"), "{text}");
+}
+
+#[test]
+fn update_gets_past_several_read_only_replicas() {
+    for with in ["", ",home", ",home,copies"] {
+        let with = format!("--with=read-only,read-only{with}");
+
+        let text = check(&["--replicas=3", "--client=write:1@rm1 read@rm2", &with], 0);
+
+        assert!(text.contains("  rm1 is read-only\n  rm2 is read-only\n"), "{text}");
+        assert!(text.contains("HOLDS   a read-only replica gets"), "{text}");
+    }
+}
+
+#[test]
+fn client_that_stays_at_a_read_only_replica_fails() {
+    let cluster = ["--client=write:1@rm1", "--with=read-only,home", "--retries=1"];
+
+    let text = check(&[&cluster[..], &["--seeded-bug=never fails over"]].concat(), 1);
+
+    assert!(text.contains("It is cut off from all replicas but rm0"), "{text}");
+}
+
+#[test]
 fn query_that_a_crash_loses_is_explained() {
     let text = check(
         &["--client=write:1@rm0 read@rm1", "--with=crashes", "--seeded-bug=never retries"],
@@ -193,11 +243,19 @@ fn bad_input_gets_its_word_and_a_working_example() {
         (&["--client=write:1", "--model=session"], "--model"),
         (&["--client=write:1 tell:1@rm0", "--client=listen"], "`tell:1@rm0`"),
         (&["--client=write:1 tell:1"], "the last client is fe0"),
-        (&["--client=write:1 tell:0"], "only a later"),
+        (&["--client=write:1 tell:0"], "cannot tell itself"),
         (&["--client=write:1 tell:1", "--client=read"], "fe1 has no `listen`"),
         (&["--client=write:1 tell:1 tell:1", "--client=listen"], "told only once"),
         (&["--client=write:1 tell:1", "--client=listen listen"], "`listen` only once"),
-        (&["--client=listen", "--client=write:1 tell:0"], "`listen` forever"),
+        (&["--client=listen", "--client=write:1"], "`listen` forever"),
+        (&["--client=listen tell:1", "--client=listen tell:0"], "a circle"),
+        (&["--client=write:1 tell:1", "--client=read restart listen"], "after a `restart`"),
+        (&["--client=write:1 restart@rm0 read"], "`restart@rm0`"),
+        (&["--client=write:1", "--with=read-only,read-only"], "leaves no replica"),
+        (
+            &["--client=write:1@rm1", "--client=write:2@rm0", forged, "--with=read-only"],
+            "not read-only",
+        ),
         (&["--client=write:1", "--with=crash"], "`crash`"),
         (&["--client=write:1", "--with=crashes,repeated-crashes"], "`repeated-crashes`"),
         (&["--client=write:1", "--with=ring"], "`relays`"),

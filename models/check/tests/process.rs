@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io::{BufRead, BufReader, Read},
+    path::Path,
     process::{Child, Command, Stdio},
     sync::mpsc::{self, Receiver},
     thread,
@@ -21,6 +22,13 @@ pub fn check(args: &[&str], exit_code: i32) -> String {
     run(Command::new(PROGRAM).args(args), exit_code)
 }
 
+/// Returns an example program. `cargo test` builds the examples in a directory beside `check`.
+pub fn example(name: &str) -> Command {
+    let path = Path::new(PROGRAM).with_file_name("examples").join(name);
+    assert!(path.exists(), "{}: run `cargo build --examples`", path.display());
+    Command::new(path)
+}
+
 /// Runs a command to completion, asserts its exit code, and returns its stdout followed by its stderr.
 #[track_caller]
 pub fn run(command: &mut Command, exit_code: i32) -> String {
@@ -31,7 +39,7 @@ pub fn run(command: &mut Command, exit_code: i32) -> String {
     text
 }
 
-/// The program `check` in the background. Dropping this kills it.
+/// A program in the background. Dropping this kills it.
 pub struct Process {
     child: Child,
     lines: Receiver<String>,
@@ -39,7 +47,11 @@ pub struct Process {
 
 impl Process {
     pub fn start(args: &[&str]) -> Self {
-        let mut child = Command::new(PROGRAM).args(args).stdout(Stdio::piped()).spawn().unwrap();
+        Self::spawn(Command::new(PROGRAM).args(args))
+    }
+
+    pub fn spawn(command: &mut Command) -> Self {
+        let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
         let output = child.stdout.take().unwrap();
         Self::watch(child, output)
     }

@@ -126,10 +126,13 @@ fn property_that_would_not_be_judged_is_refused() {
     misplaced.system = misplaced.system.property(Expectation::Always, "mine", |_, _| false);
     ambiguous.own_properties.push(Property::always(SERVED_REQUEST.name, |_, _| false));
 
-    for (model, name) in [(misplaced, "mine"), (ambiguous, SERVED_REQUEST.name)] {
+    for (model, name, remedy) in [
+        (misplaced, "mine", "models/src/own_properties.rs"),
+        (ambiguous, SERVED_REQUEST.name, "Give yours another one"),
+    ] {
         let error = validate(&model).unwrap_err();
 
-        assert!(error.contains(name) && error.ends_with("models/src/own_properties.rs"), "{error}");
+        assert!(error.contains(name) && error.ends_with(remedy), "{error}");
     }
 }
 

@@ -1,7 +1,13 @@
 //! The checked actors as real processes, with UDP sockets and files.
 
-use crate::process::{Process, check};
-use std::{fs, net::UdpSocket};
+use crate::process::{Process, check, example, run};
+use std::{
+    collections::BTreeSet,
+    fs,
+    net::{SocketAddr, UdpSocket},
+    sync::Arc,
+    thread,
+};
 use tempfile::TempDir;
 
 #[test]
@@ -98,6 +104,81 @@ fn replica_stops_when_gossip_shows_its_lost_update() {
 
     // The gossip of rm1 continues, because rm2 never confirms the update.
     assert!(cluster.run("rm0", 2).contains("has lost updates"));
+}
+
+#[test]
+fn read_only_replica_refuses_updates_and_serves_reads() {
+    let cluster = Cluster::new();
+    let _replicas = ["rm0", "rm2 --read-only"].map(|words| cluster.start(words));
+
+    let text = cluster.run("fe0 write:7@rm2 read@rm2", 0);
+
+    let refusal = text.lines().find(|line| line.starts_with("fe0 <- rm2: refused"));
+    assert!(refusal.is_some_and(|line| line.ends_with("ReadOnly")), "{text}");
+    assert!(text.ends_with("[7] at [1,0,0]\n"), "{text}");
+}
+
+#[test]
+fn own_service_survives_losses_a_kill_and_a_second_process() {
+    let dir = TempDir::new().unwrap();
+    let addresses = start_lossy_relay();
+    let spawn = |actor: usize, words: &str| {
+        let mut command = example("add_wins");
+        command.args(["spawn", "--replicas=2", "--timeout=300", "--addresses", &addresses[actor]]);
+        command.arg("--dir").arg(dir.path()).args(words.split(' '));
+        command
+    };
+    let [rm0, rm1] =
+        [(0, "rm0"), (1, "rm1")].map(|(actor, name)| Process::spawn(&mut spawn(actor, name)));
+    let first = run(&mut spawn(2, "fe0 add:1@rm0"), 0);
+
+    drop((rm0, rm1));
+    let _restarted =
+        [(0, "rm0"), (1, "rm1")].map(|(actor, name)| Process::spawn(&mut spawn(actor, name)));
+    let second = run(&mut spawn(2, "fe0 add:2 read@rm1"), 0);
+
+    assert!(first.contains("no response, trying"), "{first}");
+    assert!(second.lines().last().unwrap().contains(" {1, 2} at "), "{second}");
+}
+
+#[test]
+fn request_that_cannot_arrive_is_explained() {
+    let cluster = Cluster::new();
+    let spawn = |words, exit_code| run(example("register").args(cluster.args(words)), exit_code);
+
+    let [invalid, long] = [spawn("fe0 invalid", 2), spawn("fe0 long:70000 --timeout=2", 3)];
+
+    assert!(invalid.contains("the service refuses `invalid`: it is never valid"), "{invalid}");
+    assert!(long.contains("cannot send the update: it has 70"), "{long}");
+}
+
+/// Starts a relay between three actors, which loses the first packet on each link. Returns the `--addresses` of
+/// each actor: its own port, and those at which the relay stands in for the others.
+fn start_lossy_relay() -> [String; 3] {
+    let bind = |()| UdpSocket::bind("127.0.0.1:0").unwrap();
+    let stand_ins = Arc::new([(); 3].map(bind));
+    let real: [SocketAddr; 3] = [(); 3].map(bind).map(|socket| socket.local_addr().unwrap());
+
+    for to in 0..3 {
+        let stand_ins = Arc::clone(&stand_ins);
+        thread::spawn(move || {
+            let mut buffer = [0; 65_536];
+            let mut has_lost = BTreeSet::new();
+            while let Ok((bytes, sender)) = stand_ins[to].recv_from(&mut buffer) {
+                if let Some(from) = real.iter().position(|address| *address == sender)
+                    && !has_lost.insert(from)
+                {
+                    stand_ins[from].send_to(&buffer[..bytes], real[to]).unwrap();
+                }
+            }
+        });
+    }
+
+    [0, 1, 2].map(|actor| {
+        let mut addresses = stand_ins.each_ref().map(|socket| socket.local_addr().unwrap());
+        addresses[actor] = real[actor];
+        addresses.map(|address| address.to_string()).join(",")
+    })
 }
 
 /// Free ports and a directory for three replicas and a front end.

@@ -15,6 +15,7 @@
 mod tables;
 
 use crate::{
+    Checked,
     assumptions::fingerprint,
     fair_run,
     model::{Action, ClusterModel},
@@ -36,7 +37,7 @@ pub(crate) const IRREGULAR_CHOICE: &str =
 
 /// The compact form of a model. Its clones share their tables, which serve one thread at a time.
 #[derive(Clone)]
-pub(crate) struct CompactModel(Arc<Mutex<Reducer>>);
+pub(crate) struct CompactModel<S: Checked>(Arc<Mutex<Reducer<S>>>);
 
 /// An action of the compact form.
 #[derive(Clone, Debug, PartialEq)]
@@ -46,25 +47,32 @@ pub(crate) struct Transition {
 }
 
 /// Finds the transitions of a state, and judges its liveness.
-pub(crate) struct Reducer {
-    pub tables: Tables,
+pub(crate) struct Reducer<S: Checked> {
+    pub tables: Tables<S>,
     /// The cluster's `run_length_max`.
     run_length_max: usize,
+    /// Whether only each state itself is judged, and none of its continuations.
+    skips_continuations: bool,
     /// The states between two rounds from which a continuation ends well.
     live: AHashSet<u64>,
     /// The states between two rounds from which the clients finish, even if they reach only this replica.
     served: AHashSet<(u64, ReplicaId)>,
 }
 
-impl From<Reducer> for CompactModel {
-    fn from(reducer: Reducer) -> Self {
+impl<S: Checked> From<Reducer<S>> for CompactModel<S> {
+    fn from(reducer: Reducer<S>) -> Self {
         Self(Arc::new(Mutex::new(reducer)))
     }
 }
 
-impl CompactModel {
-    pub fn new(model: &ClusterModel) -> Self {
+impl<S: Checked> CompactModel<S> {
+    pub fn new(model: &ClusterModel<S>) -> Self {
         Reducer::new(model).into()
+    }
+
+    /// Returns a form that judges no continuation. It can find a more direct run, but gives no verdict.
+    pub fn without_continuations(model: &ClusterModel<S>) -> Self {
+        Reducer { skips_continuations: true, ..Reducer::new(model) }.into()
     }
 
     /// Returns whether the choice of a replica has ever done something other than sending it one request.
@@ -74,7 +82,7 @@ impl CompactModel {
     }
 
     /// Translates a path into a run of the plain form, which goes on until no message is in flight.
-    pub fn plain_run(&self, path: &[Transition]) -> Vec<Action> {
+    pub fn plain_run(&self, path: &[Transition]) -> Vec<Action<S>> {
         let tables = &self.lock().tables;
         let model = &tables.model;
         let moves = path.iter().map(|step| step.made);
@@ -102,12 +110,12 @@ impl CompactModel {
         run
     }
 
-    pub fn lock(&self) -> MutexGuard<'_, Reducer> {
+    pub fn lock(&self) -> MutexGuard<'_, Reducer<S>> {
         self.0.lock().expect("the plain form catches a handler's panic")
     }
 }
 
-impl Model for CompactModel {
+impl<S: Checked> Model for CompactModel<S> {
     type State = CompactState;
     type Action = Transition;
 
@@ -141,11 +149,12 @@ impl Model for CompactModel {
     }
 }
 
-impl Reducer {
-    pub fn new(model: &ClusterModel) -> Self {
+impl<S: Checked> Reducer<S> {
+    pub fn new(model: &ClusterModel<S>) -> Self {
         Self {
             tables: Tables::new(model),
             run_length_max: model.cluster.run_length_max(),
+            skips_continuations: false,
             live: AHashSet::new(),
             served: AHashSet::new(),
         }
@@ -154,6 +163,9 @@ impl Reducer {
     fn all_properties_hold(&mut self, state: &CompactState) -> bool {
         if !state.is_safe || self.tables.judge_pairs(&state.locals).is_err() {
             return false;
+        }
+        if self.skips_continuations {
+            return true;
         }
         if self.tables.history(state).may_bounce && !self.becomes_quiet(state) {
             return false;
@@ -211,8 +223,7 @@ impl Reducer {
         let may_retry = self.tables.history(start).clients_retry(&cluster);
 
         if may_retry && self.tables.has_open_request(start) {
-            let mut replicas = (0..cluster.replicas).map(ReplicaId);
-            if !replicas.all(|only| self.clients_finish(start, only)) {
+            if !cluster.writable().all(|only| self.clients_finish(start, only)) {
                 return self.tables.is_live(start);
             }
         }
@@ -317,7 +328,7 @@ impl Reducer {
 
 /// Returns the fingerprints of the quiet states that the plain and the compact form of a finite model reach.
 /// Tests compare the two sets.
-pub fn quiet_states(model: &ClusterModel) -> [BTreeSet<u64>; 2] {
+pub fn quiet_states<S: Checked>(model: &ClusterModel<S>) -> [BTreeSet<u64>; 2] {
     let compact = CompactModel::new(model);
     let [mut of_plain, mut of_compact] = [BTreeSet::new(), BTreeSet::new()];
 

@@ -2,14 +2,14 @@
 //! them. `mod.rs` decides which steps a search takes.
 
 use crate::{
-    Transcript,
+    Checked,
     assumptions::fingerprint,
-    availability::ReplicaView,
+    clients,
     fair_run::{self, Ending},
     history::History,
     invariants::{Actor, Invariant},
+    judge::{self, Kind},
     model::{Action, ClusterModel, State, in_flight, is_gossip},
-    properties,
 };
 use ahash::AHashMap;
 use chinwag_proto::{
@@ -34,7 +34,7 @@ macro_rules! index {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub(crate) struct $name(pub u32);
 
-        impl Index<$name> for Tables {
+        impl<S: Checked> Index<$name> for Tables<S> {
             type Output = $item;
 
             fn index(&self, id: $name) -> &$item {
@@ -44,9 +44,9 @@ macro_rules! index {
     };
 }
 
-index!(LocalId, locals: Local);
-index!(PacketId, packets: Packet);
-index!(MoveId, moves: Move);
+index!(LocalId, locals: Local<S>);
+index!(PacketId, packets: Packet<S>);
+index!(MoveId, moves: Move<S>);
 index!(HistoryId, histories: History);
 
 /// A state of the compact form.
@@ -63,11 +63,11 @@ pub(crate) struct CompactState {
 }
 
 /// The *local state* of one actor: all that stateright keeps for it.
-pub(crate) struct Local {
+pub(crate) struct Local<S: Checked> {
     actor: usize,
-    pub state: Arc<ActorState<Transcript>>,
+    pub state: Arc<ActorState<S>>,
     timers: Timers<Timer>,
-    storage: Option<Stored<Transcript>>,
+    storage: Option<Stored<S>>,
     /// The actor's timeouts, and its crash.
     pub moves: Vec<MoveId>,
     fingerprint: u64,
@@ -76,9 +76,9 @@ pub(crate) struct Local {
 }
 
 /// A message in flight.
-pub(crate) struct Packet {
+pub(crate) struct Packet<S: Checked> {
     /// The message on its way to the first of its possible receivers.
-    pub envelope: Envelope<Sortable<Transcript>>,
+    pub envelope: Envelope<Sortable<S>>,
     /// Its delivery to each of them.
     pub deliveries: Vec<MoveId>,
     pub loss: MoveId,
@@ -88,9 +88,9 @@ pub(crate) struct Packet {
 }
 
 /// An action of the plain form, with the choice of a replica that must precede it.
-pub(crate) struct Move {
-    pub choice: Option<Action>,
-    pub action: Action,
+pub(crate) struct Move<S: Checked> {
+    pub choice: Option<Action<S>>,
+    pub action: Action<S>,
     pub actor: usize,
     /// The packet that leaves the network.
     packet: Option<PacketId>,
@@ -114,19 +114,19 @@ pub(crate) struct Step {
 
 /// One way in which a message can leave its sender.
 #[derive(Hash)]
-struct Route {
-    choice: Option<Action>,
-    envelope: Envelope<Sortable<Transcript>>,
+struct Route<S: Checked> {
+    choice: Option<Action<S>>,
+    envelope: Envelope<Sortable<S>>,
 }
 
 /// The parts of all states so far, and the steps between them.
-pub(crate) struct Tables {
-    pub model: ClusterModel,
+pub(crate) struct Tables<S: Checked> {
+    pub model: ClusterModel<S>,
     /// A state without timers and messages, into which one actor is put for a step.
-    blank: State,
-    locals: Vec<Local>,
-    packets: Vec<Packet>,
-    moves: Vec<Move>,
+    blank: State<S>,
+    locals: Vec<Local<S>>,
+    packets: Vec<Packet<S>>,
+    moves: Vec<Move<S>>,
     histories: Vec<History>,
     /// The index of each item in the lists above, by its fingerprint.
     indexes: AHashMap<u64, u32>,
@@ -140,8 +140,8 @@ pub(crate) struct Tables {
     pub has_irregular_choice: bool,
 }
 
-impl Tables {
-    pub fn new(model: &ClusterModel) -> Self {
+impl<S: Checked> Tables<S> {
+    pub fn new(model: &ClusterModel<S>) -> Self {
         let mut blank = without_messages(&model.init_states()[0]);
         blank.timers_set.fill(Timers::new());
 
@@ -165,7 +165,7 @@ impl Tables {
     }
 
     /// Returns each history that a step has made so far.
-    pub fn all_histories(&self) -> impl Iterator<Item = HistoryId> + use<> {
+    pub fn all_histories(&self) -> impl Iterator<Item = HistoryId> + use<S> {
         (0..self.histories.len() as u32).map(HistoryId)
     }
 
@@ -364,7 +364,7 @@ impl Tables {
             return verdict;
         }
 
-        let verdict = properties::check_safety(&self.model, &self.unpack(state)).is_ok();
+        let verdict = judge::keeps(&self.model, &self.unpack(state), Kind::Safety);
         self.safe.insert(observed, verdict);
         verdict
     }
@@ -416,28 +416,28 @@ impl Tables {
     /// Checks that no client waits without need in a quiet state.
     pub fn is_available(&self, state: &CompactState) -> bool {
         !self.has_waiting_client(state)
-            || properties::is_available(&self.model, &self.unpack(state))
+            || judge::keeps(&self.model, &self.unpack(state), Kind::Quiet)
     }
 
     /// Checks the liveness properties in a quiet state.
     pub fn is_live(&self, state: &CompactState) -> bool {
-        properties::is_live(&self.model, &self.unpack(state))
+        judge::is_live(&self.model, &self.unpack(state))
     }
 
     /// Checks the liveness properties in the state in which a continuation ends.
     pub fn is_good_end(&self, state: &CompactState, is_endless: bool) -> bool {
         let ending = Ending { state: self.unpack(state), is_endless, last_question: None };
-        properties::is_good_end(&self.model, &ending)
+        judge::is_good_end(&self.model, &ending)
     }
 
     pub fn all_clients_are_done(&self, state: &CompactState) -> bool {
-        properties::all_clients_are_done(&self.model, &self.unpack(state))
+        clients::all_are_done(&self.model, &self.unpack(state))
     }
 
     // ---- translation ----
 
     /// Translates a state of the plain form in which all replicas are up.
-    pub fn pack(&mut self, plain: &State) -> CompactState {
+    pub fn pack(&mut self, plain: &State<S>) -> CompactState {
         let actors = 0..plain.actor_states.len();
         let locals: SmallVec<_, _> = actors.map(|actor| self.add_local(plain, actor)).collect();
         let parts = locals.iter().map(|&local: &LocalId| self[local].fingerprint);
@@ -447,7 +447,7 @@ impl Tables {
             locals,
             packets: SmallVec::new(),
             history: self.add_history(&plain.history),
-            is_safe: properties::check_safety(&self.model, plain).is_ok(),
+            is_safe: judge::keeps(&self.model, plain, Kind::Safety),
         };
         for packet in self.add_packets(plain) {
             self.send(&mut state, packet);
@@ -456,7 +456,7 @@ impl Tables {
     }
 
     /// Returns the state of the plain form, without the messages in flight.
-    fn unpack(&self, state: &CompactState) -> State {
+    fn unpack(&self, state: &CompactState) -> State<S> {
         let mut plain = State { history: self.history(state).clone(), ..self.blank.clone() };
         for (actor, &local) in state.locals.iter().enumerate() {
             self[local].put(&mut plain, actor);
@@ -464,7 +464,7 @@ impl Tables {
         plain
     }
 
-    fn add_local(&mut self, plain: &State, actor: usize) -> LocalId {
+    fn add_local(&mut self, plain: &State<S>, actor: usize) -> LocalId {
         let state = &plain.actor_states[actor];
         let timers = &plain.timers_set[actor];
         let storage = &plain.actor_storages[actor];
@@ -488,7 +488,7 @@ impl Tables {
 
         let observed = match &**state {
             ActorState::Replica(replica) => {
-                fingerprint(&ReplicaView::new(ReplicaId(actor as u16), replica))
+                fingerprint(&(actor, self.model.built_in.observe(actor, replica)))
             }
             ActorState::Client(client) => fingerprint(&(actor, &client.answers, client.next_line)),
         };
@@ -505,7 +505,7 @@ impl Tables {
     }
 
     /// Adds the messages in flight, and those that wait for the choice of a replica.
-    fn add_packets(&mut self, plain: &State) -> Vec<PacketId> {
+    fn add_packets(&mut self, plain: &State<S>) -> Vec<PacketId> {
         let mut packets = Vec::new();
         for envelope in in_flight(plain) {
             packets.push(self.add_packet(&[Route { choice: None, envelope: envelope.clone() }]));
@@ -529,7 +529,7 @@ impl Tables {
     }
 
     /// Makes the choice of a replica. Returns `None` unless its only effect is one request to a replica.
-    fn route_of(&self, plain: &State, choice: Action) -> Option<Route> {
+    fn route_of(&self, plain: &State<S>, choice: Action<S>) -> Option<Route<S>> {
         let mut expected = without_messages(plain);
         let next = self.model.next_state(&expected, choice.clone())?;
         let envelope = in_flight(&next).next()?.clone();
@@ -539,7 +539,7 @@ impl Tables {
         (is_request && next == expected).then_some(Route { choice: Some(choice), envelope })
     }
 
-    fn add_packet(&mut self, routes: &[Route]) -> PacketId {
+    fn add_packet(&mut self, routes: &[Route<S>]) -> PacketId {
         let fingerprint = fingerprint(&("packet", routes));
         if let Some(&index) = self.indexes.get(&fingerprint) {
             if self[PacketId(index)].envelope != routes[0].envelope {
@@ -549,7 +549,7 @@ impl Tables {
         }
 
         let id = PacketId(self.packets.len() as u32);
-        let mut add_move = |Route { choice, envelope }: &Route, action| {
+        let mut add_move = |Route { choice, envelope }: &Route<S>, action| {
             let actor = envelope.dst.into();
             self.add_move(Move { choice: choice.clone(), action, actor, packet: Some(id) })
         };
@@ -571,7 +571,7 @@ impl Tables {
         self.model.progress.assumptions.has_incomplete_hash.store(true, Relaxed);
     }
 
-    fn add_move(&mut self, new: Move) -> MoveId {
+    fn add_move(&mut self, new: Move<S>) -> MoveId {
         let entry = self.indexes.entry(fingerprint(&("move", &new.action, new.packet)));
         MoveId(*entry.or_insert_with(|| {
             self.moves.push(new);
@@ -588,15 +588,15 @@ impl Tables {
     }
 }
 
-impl Local {
+impl<S: Checked> Local<S> {
     /// Returns whether a state of the plain form has this very local state, and not just an equal copy.
-    fn is_in(&self, plain: &State, actor: usize) -> bool {
+    fn is_in(&self, plain: &State<S>, actor: usize) -> bool {
         Arc::ptr_eq(&self.state, &plain.actor_states[actor])
             && self.timers == plain.timers_set[actor]
             && self.storage == plain.actor_storages[actor]
     }
 
-    fn put(&self, plain: &mut State, actor: usize) {
+    fn put(&self, plain: &mut State<S>, actor: usize) {
         plain.actor_states[actor] = Arc::clone(&self.state);
         plain.timers_set[actor].clone_from(&self.timers);
         plain.actor_storages[actor].clone_from(&self.storage);
@@ -627,7 +627,7 @@ impl Hash for CompactState {
     }
 }
 
-fn without_messages(plain: &State) -> State {
+fn without_messages<S: Checked>(plain: &State<S>) -> State<S> {
     let mut state = State { network: Network::new_unordered_nonduplicating([]), ..plain.clone() };
     state.random_choices.fill(Default::default());
     state

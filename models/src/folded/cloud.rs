@@ -62,10 +62,12 @@ pub(super) struct Cloud {
 }
 
 impl Cloud {
+    #[inline]
     pub fn len(&self) -> usize {
         self.parts.len()
     }
 
+    #[inline]
     pub fn part(&self, index: usize) -> Part {
         self.parts[index]
     }
@@ -111,6 +113,7 @@ impl Cloud {
         Ok(())
     }
 
+    #[inline]
     pub fn is_linked(&self, a: usize, b: usize) -> bool {
         self.links[a][b / 64] & (1 << (b % 64)) != 0
     }
@@ -244,6 +247,7 @@ impl Cloud {
         index
     }
 
+    #[inline]
     fn link(&mut self, a: usize, b: usize) {
         if self.is_linked(a, b) {
             return;
@@ -256,6 +260,7 @@ impl Cloud {
     }
 
     /// Returns 64 bits of the set of a step's bystanders.
+    #[inline]
     fn bystanders(&self, cause: Cause, word: usize) -> u64 {
         self.links[cause.state][word] & self.links[cause.other][word]
     }

@@ -9,6 +9,7 @@ use super::{
     Doubt, Handlers,
     cloud::{Cause, Cloud, Part},
 };
+use crate::Checked;
 use crate::compact::{LocalId, MoveId};
 
 /// Maximum number of parts of a cloud, whose links then take 50 MB. A bug can make a cloud infinite.
@@ -22,7 +23,10 @@ pub(super) struct Exit {
 }
 
 /// Adds to a cloud until no step of gossip leads out of it, apart from the exits, which it returns.
-pub(super) fn complete(handlers: &mut Handlers, cloud: &mut Cloud) -> Result<Vec<Exit>, Doubt> {
+pub(super) fn complete<S: Checked>(
+    handlers: &mut Handlers<S>,
+    cloud: &mut Cloud,
+) -> Result<Vec<Exit>, Doubt> {
     let mut gossip =
         Gossip { handlers, cloud, untried: Vec::new(), results: Vec::new(), exits: Vec::new() };
 
@@ -40,8 +44,8 @@ pub(super) fn complete(handlers: &mut Handlers, cloud: &mut Cloud) -> Result<Vec
     }
 }
 
-struct Gossip<'a> {
-    handlers: &'a mut Handlers,
+struct Gossip<'a, S: Checked> {
+    handlers: &'a mut Handlers<S>,
     cloud: &'a mut Cloud,
     /// For each part that is a state, the messages that have not arrived in it yet.
     untried: Vec<Untried>,
@@ -58,7 +62,7 @@ struct Untried {
     first_new: usize,
 }
 
-impl Gossip<'_> {
+impl<S: Checked> Gossip<'_, S> {
     /// Makes each step that has become possible. This includes those in the states that it adds itself.
     fn try_new_steps(&mut self) -> Result<(), Doubt> {
         let mut state = 0;

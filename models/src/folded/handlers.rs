@@ -6,6 +6,7 @@ use super::{
     cloud::{Part, Results},
 };
 use crate::{
+    Checked,
     compact::{HistoryId, Input, LocalId, MoveId, PacketId, Reducer},
     history::History,
     model::{Action, ClusterModel},
@@ -25,16 +26,16 @@ pub(super) struct ReplicaStep {
     pub history: HistoryId,
 }
 
-pub(super) struct Handlers {
-    pub reducer: Reducer,
+pub(super) struct Handlers<S: Checked> {
+    pub reducer: Reducer<S>,
     pub replicas: usize,
     /// The history for steps of gossip, which neither read nor change it.
     first_history: HistoryId,
     lookups_left: usize,
 }
 
-impl Handlers {
-    pub fn new(model: &ClusterModel, reducer: Reducer, first_history: HistoryId) -> Self {
+impl<S: Checked> Handlers<S> {
+    pub fn new(model: &ClusterModel<S>, reducer: Reducer<S>, first_history: HistoryId) -> Self {
         let lookups_left = model.steps_max.saturating_mul(LOOKUPS_PER_STEP);
         Self { reducer, replicas: model.cluster.replicas.into(), first_history, lookups_left }
     }

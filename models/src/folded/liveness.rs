@@ -26,9 +26,13 @@ use super::{
     Doubt, Handlers,
     cloud::{Cause, Cloud, CloudStep, Part, Results},
 };
+use crate::Checked;
 
 /// Plays rounds on a cloud until it no longer changes, and returns the survivors.
-pub(super) fn settle(handlers: &mut Handlers, cloud: &Cloud) -> Result<Cloud, Doubt> {
+pub(super) fn settle<S: Checked>(
+    handlers: &mut Handlers<S>,
+    cloud: &Cloud,
+) -> Result<Cloud, Doubt> {
     // A quiet state has no messages.
     let mut survivors = cloud.merge_states(|local| local);
 
@@ -51,8 +55,8 @@ pub(super) fn settle(handlers: &mut Handlers, cloud: &Cloud) -> Result<Cloud, Do
 
 /// Fires one timer in each state of a cloud, and delivers its messages. Returns `None` if that involves a
 /// further replica, or if the timers are unusual.
-fn after_timer(
-    handlers: &mut Handlers,
+fn after_timer<S: Checked>(
+    handlers: &mut Handlers<S>,
     cloud: &Cloud,
     sender: usize,
     receiver: usize,
@@ -97,8 +101,8 @@ enum Exchange {
 }
 
 /// Delivers messages between two replicas, and all that they send in response, such as the gossip for a pull.
-fn exchange(
-    handlers: &mut Handlers,
+fn exchange<S: Checked>(
+    handlers: &mut Handlers<S>,
     mut pair: [Part; 2],
     sent: &[Part],
 ) -> Result<Exchange, Doubt> {

@@ -23,6 +23,7 @@ mod handlers;
 mod liveness;
 
 use crate::{
+    Checked,
     compact::{
         self, CompactModel, CompactState, HistoryId, Input, LocalId, MoveId, PacketId, Reducer,
     },
@@ -75,7 +76,7 @@ pub(crate) enum AfterRead {
 
 /// The folded form of a model. Its clones share their clouds, which serve one thread at a time.
 #[derive(Clone)]
-pub(crate) struct FoldedModel(Arc<Mutex<Folder>>);
+pub(crate) struct FoldedModel<S: Checked>(Arc<Mutex<Folder<S>>>);
 
 /// A state of the folded form.
 #[derive(Clone, Debug, PartialEq, Hash)]
@@ -87,8 +88,8 @@ pub(crate) struct FoldedState {
 }
 
 /// Finds the successors of a state, and judges it.
-struct Folder {
-    handlers: Handlers,
+struct Folder<S: Checked> {
+    handlers: Handlers<S>,
     after_read: AfterRead,
     start: CompactState,
     clouds: Vec<Arc<CompleteCloud>>,
@@ -137,8 +138,8 @@ struct Outcome {
     cloud: usize,
 }
 
-impl FoldedModel {
-    pub fn new(model: &ClusterModel, after_read: AfterRead) -> Self {
+impl<S: Checked> FoldedModel<S> {
+    pub fn new(model: &ClusterModel<S>, after_read: AfterRead) -> Self {
         let mut reducer = Reducer::new(model);
         let start = reducer.tables.pack(&model.init_states()[0]);
 
@@ -166,7 +167,7 @@ impl FoldedModel {
     }
 
     /// Lets the folder work unless it has a doubt already, and keeps a new one.
-    fn attempt<T>(&self, work: impl FnOnce(&mut Folder) -> Result<T, Doubt>) -> Option<T> {
+    fn attempt<T>(&self, work: impl FnOnce(&mut Folder<S>) -> Result<T, Doubt>) -> Option<T> {
         let mut folder = self.lock();
         if folder.doubt.is_some() {
             return None;
@@ -177,12 +178,12 @@ impl FoldedModel {
         result.ok()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Folder> {
+    fn lock(&self) -> MutexGuard<'_, Folder<S>> {
         self.0.lock().expect("the plain form catches a handler's panic")
     }
 }
 
-impl Model for FoldedModel {
+impl<S: Checked> Model for FoldedModel<S> {
     type State = FoldedState;
     /// An action is just the state after it, because this form never prints a run.
     type Action = FoldedState;
@@ -206,7 +207,7 @@ impl Model for FoldedModel {
     }
 }
 
-impl Folder {
+impl<S: Checked> Folder<S> {
     fn first_state(&mut self) -> Result<FoldedState, Doubt> {
         let tables = &self.handlers.reducer.tables;
         if self.start.packets.iter().any(|&id| tables.model.is_replica(tables[id].envelope.src)) {
@@ -407,7 +408,7 @@ impl Folder {
         &mut self,
         outside: &CompactState,
         combinations: &[Combination],
-        holds: fn(&mut Reducer, &CompactState) -> bool,
+        holds: fn(&mut Reducer<S>, &CompactState) -> bool,
     ) -> Result<(), Doubt> {
         for replicas in combinations {
             self.handlers.count_lookups(1)?;
@@ -422,7 +423,7 @@ impl Folder {
 
 /// Returns the number of states of a finite model's compact form, and of those among them that the folded
 /// form covers. Tests compare the two.
-pub fn count_covered_states(model: &ClusterModel) -> [usize; 2] {
+pub fn count_covered_states<S: Checked>(model: &ClusterModel<S>) -> [usize; 2] {
     let folded = FoldedModel::new(model, AfterRead::Keep);
     let mut clouds = AHashMap::<u64, Vec<usize>>::new();
     compact::visit_all(&folded, |state| {

@@ -83,6 +83,8 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("drops identifiers on acknowledgement", FailsIn("collection")),
     ("drops an unacknowledged identifier", FailsIn("collection")),
     ("does not note finished requests", FailsIn("collection")),
+    ("never acknowledges requests", FailsIn("collection")),
+    ("never drops identifiers", FailsIn("collection")),
     ("updates its timestamp table across a gap", FailsIn("collection-gap")),
     ("forgets to journal gossip", FailsIn("crash")),
     ("assumes at start that peers have its log", FailsIn("crash")),
@@ -90,6 +92,7 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("compares only 16 bits of a count", FailsIn("large-counts")),
     ("compares only 32 bits of a count", FailsIn("large-counts")),
     ("discards records before it applies them", FailsIn("forged")),
+    ("accepts updates as a read replica", FailsIn("read-only")),
     ("sends only its own records", FailsIn("ring")),
     ("discards records that a quorum has", FailsIn("mesh")),
     ("stamps with the replica timestamp", FailsIn("detour")),
@@ -97,9 +100,9 @@ pub const BUGS: &[(&str, Effect)] = &[
 
     ("applies in the order of identifiers", FailsInProgram),
     ("deduplicates by content", FailsInProgram),
+    ("updates its timestamp table from a pull", FailsInProgram),
+    ("takes responses for its earlier incarnation", FailsInProgram),
 
-    ("never acknowledges requests", KeepsGuarantees("it only wastes memory")),
-    ("never drops identifiers", KeepsGuarantees("it only wastes memory")),
     ("never settles an update", KeepsGuarantees("it only wastes memory")),
     ("settles all applied updates", KeepsGuarantees("but it misleads a service that drops tombstones")),
     ("ignores its limits", KeepsGuarantees("it only wastes memory")),

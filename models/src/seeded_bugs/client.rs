@@ -19,6 +19,7 @@ pub enum ClientBug {
     IgnoresAnswers,
     IgnoresOtherClients,
     IgnoresPositions,
+    IgnoresIncarnations,
     OverwritesWithReply,
     OverwritesWithOtherClient,
     AcknowledgesOpenRequests,
@@ -67,6 +68,10 @@ impl ClientBug {
                 hidden_ts = Some(ts.clone());
                 ts.set(ReplicaId::SEQUENCER, 0);
             }
+            (
+                Self::IgnoresIncarnations,
+                Input::Message(_, Message::UpdateReply { id, .. } | Message::QueryReply { id, .. }),
+            ) => id.serial.incarnation = front_end.incarnation,
             (Self::OverwritesWithReply, Input::Message(_, Message::UpdateReply { .. }))
             | (Self::OverwritesWithOtherClient, Input::Message(_, Message::Tell { .. })) => {
                 state.ts = zero;

@@ -52,6 +52,7 @@ pub enum ReplicaBug {
     NeverHasNews,
     GossipsWithoutNews,
     PullsPeriodically,
+    LearnsFromPull,
     AssumesArrival,
     // Gossip arrives.
     NeverAcknowledges,
@@ -181,6 +182,12 @@ impl ReplicaBug {
                 step.state.causal.pending_acks[to.index()] = true;
                 step.run(input);
             }
+            Input::Message(Sender::Replica(from), Message::Pull { ref replica_ts })
+                if self == Self::LearnsFromPull =>
+            {
+                step.state.causal.timestamp_table[from.index()].merge(replica_ts);
+                step.run(input);
+            }
             Input::Timer(timer @ Timer::Gossip { to }) if self == Self::PullsPeriodically => {
                 let pull = Message::Pull { replica_ts: step.replica().replica_ts().clone() };
                 step.fx.sends.push((Destination::Replica(to), pull));
@@ -288,6 +295,9 @@ impl ReplicaBug {
         }
         if self == Self::RecordsAsReadReplica && step.node.is_read_replica() {
             step.node.id = ReplicaId(0);
+        }
+        if self == Self::RecordsAsReadReplica {
+            step.node.is_read_only = false;
         }
 
         step.run(Input::Message(Sender::FrontEnd(id.client), Message::Update(update)));
