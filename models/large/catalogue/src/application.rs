@@ -23,7 +23,7 @@ use chinwag_service::{
         Shown,
     },
     dynamic::ValueDigest,
-    store::{Store, StoreOp},
+    store::{Store, StoreOp, StoreQuery},
 };
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -531,7 +531,7 @@ impl Value {
             Value::Count(value) => format!("{}", value.answer(&())),
             Value::Set(value) => format!("{:?}", value.answer(&())),
             Value::Registers(value) => {
-                format!("{:?}", store::texts(value, REGISTER))
+                store::show_answer(value, &StoreQuery::Lookup(REGISTER.into()))
             }
             Value::Board(value) => {
                 let line = |p: Shown| format!("{}{}", ">".repeat(p.depth), p.text);

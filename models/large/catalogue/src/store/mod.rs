@@ -244,10 +244,16 @@ pub fn texts(store: &Store, key: &str) -> Vec<String> {
 /// Returns all keys of the models with their versions and values, as text.
 pub(crate) fn show(store: &Store) -> String {
     let keys = [PRESENCE, LOCK, SETTING, PAIR[0], PAIR[1]].map(String::from);
-    match store.answer(&StoreQuery::Read(keys.into())) {
+    show_answer(store, &StoreQuery::Read(keys.into()))
+}
+
+/// Returns the answer to a query as text. Properties compare such texts, so it leaves nothing out.
+pub(crate) fn show_answer(store: &Store, query: &StoreQuery) -> String {
+    match store.answer(query) {
         StoreAnswer::Items(items) => {
             format!("{{{}}}", Vec::from_iter(items.iter().map(words::item)).join("; "))
         }
+        StoreAnswer::Values(values) => format!("[{}]", words::values(&values)),
         other => format!("{other:?}"),
     }
 }
