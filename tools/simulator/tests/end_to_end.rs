@@ -9,6 +9,7 @@
 use crate::support::{find_in, seeded_bug, violation};
 use chinwag_model_catalogue::shard::Shard;
 use chinwag_simulator::{End, Feature, Plan, campaign, plan::generate, run};
+#[cfg(feature = "seeded-bugs")]
 use std::assert_matches;
 
 /// Returns a plan of three replicas, two users, two gateways and one subscriber.
