@@ -144,6 +144,16 @@ fn restart_waits_for_the_reply_and_keeps_the_timestamp() {
 }
 
 #[test]
+fn message_of_a_client_does_not_skip_a_restart() {
+    let mut client = Running::client(vec![write_at(0), Line::Restart, write_at(2)]);
+
+    client.receive(CLIENT + 1, Message::Tell { ts: ts([0, 0, 0]), body: Vec::new() });
+
+    let ActorState::Client(state) = &*client.state else { panic!("this is a replica") };
+    assert_eq!((state.restarts, state.next_line), (0, 2));
+}
+
+#[test]
 fn next_line_does_not_redirect_the_open_request() {
     let mut client = Running::client(vec![write_at(0), write_at(2)]);
 

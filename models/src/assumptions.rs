@@ -2,14 +2,15 @@
 //! `search.rs` decides what follows from a broken assumption.
 
 use crate::{
-    Checked, clients,
+    Checked,
+    clients::Client,
     history::responds_to,
     model::{Packet, State, in_flight},
 };
 use ahash::{AHashMap, AHashSet, RandomState};
 use chinwag_proto::{
+    Message,
     actor::ActorState,
-    causal::ClientId,
     service::Datum,
     storage::encoding::{self, DataError},
 };
@@ -57,11 +58,13 @@ impl<S: Checked> Assumptions<S> {
         }
     }
 
-    /// Encodes and decodes each durable state and each message that a step has made.
-    pub(crate) fn check_encoding(&self, before: &State<S>, after: &State<S>) {
-        for (old, new) in before.actor_states.iter().zip(&after.actor_states) {
-            if let Some(durable) = new.replica()
-                && !Arc::ptr_eq(old, new)
+    /// Encodes and decodes each message of a state, and each durable state that the one `before` it lacks.
+    pub(crate) fn check_encoding(&self, before: Option<&State<S>>, after: &State<S>) {
+        for (index, actor) in after.actor_states.iter().enumerate() {
+            let is_old =
+                before.is_some_and(|before| Arc::ptr_eq(&before.actor_states[index], actor));
+            if let Some(durable) = actor.replica()
+                && !is_old
             {
                 self.check_round_trip("the stored state of a replica", durable);
             }
@@ -95,18 +98,13 @@ impl<S: Checked> Assumptions<S> {
     /// Checks the step in which a message reaches a client that is expected to await a single response.
     pub(crate) fn check_response(
         &self,
-        client: ClientId,
-        before: &State<S>,
-        packet: &Packet<S>,
-        after: &State<S>,
+        before: &Client<'_, S>,
+        message: &Message<S>,
+        after: &Client<'_, S>,
     ) {
-        let open_requests = |state: &State<S>| match &*state.actor_states[usize::from(packet.dst)] {
-            ActorState::Client(state) => Vec::from_iter(clients::open_requests(client, state)),
-            ActorState::Replica(_) => Vec::new(),
-        };
-
-        let is_expected = responds_to(&packet.msg.0)
-            .is_some_and(|id| open_requests(before) == [id] && !open_requests(after).contains(&id));
+        let is_alone = before.state.front_end.in_flight.len() == 1;
+        let is_expected = responds_to(message)
+            .is_some_and(|id| is_alone && before.awaits(id) && !after.awaits(id));
         if !is_expected {
             self.has_unexpected_response.store(true, Relaxed);
         }
@@ -117,7 +115,11 @@ impl<S: Checked> Assumptions<S> {
 fn first_change(value: &str, decoded: &str) -> String {
     let equal = value.chars().zip(decoded.chars()).take_while(|(a, b)| a == b).count();
     let start = if value == decoded { 0 } else { equal.saturating_sub(CONTEXT_CHARS) };
-    let excerpt = |text: &str| String::from_iter(text.chars().skip(start).take(2 * CONTEXT_CHARS));
+    let excerpt = |text: &str| {
+        let part = String::from_iter(text.chars().skip(start).take(2 * CONTEXT_CHARS));
+        let dots = |is_cut| if is_cut { "..." } else { "" };
+        format!("{}{part}{}", dots(start > 0), dots(!text.ends_with(&part)))
+    };
 
     let remark =
         if value == decoded { "\n  They differ in a field that is not printed." } else { "" };

@@ -9,7 +9,7 @@
 use crate::{
     Checked, Transcript,
     causality::{Causality, Read, Updates},
-    clients::{self, clients},
+    clients::{self, Client, clients},
     clusters::Feature,
     diagnosis,
     fair_run::{self, FairRun},
@@ -20,7 +20,7 @@ use crate::{
 };
 use chinwag_proto::{
     Message, Refusal,
-    actor::{ActorState, ClientState},
+    actor::ActorState,
     causal::{ClientId, LogRecord, RecordKey, ReplicaId, RequestId, Timestamp, Update},
     node::ReplicaState,
     service::Request,
@@ -145,22 +145,20 @@ pub(crate) fn unanswered(delivery: &Delivery<'_>) -> Option<Unanswered> {
             (!is_done).then_some(Unanswered::Query { replica, id })
         }
         (ActorState::Replica(_), _) => None,
-        (ActorState::Client(state), message) => {
-            unanswered_at_client(delivery.model.client_id(delivery.packet.dst), state, message)
+        (ActorState::Client(_), message) => {
+            let client = clients::at(delivery.model, delivery.after, delivery.packet.dst)?;
+            unanswered_at_client(&client, message)
         }
     }
 }
 
-fn unanswered_at_client(
-    client: ClientId,
-    state: &ClientState<Transcript>,
-    message: &Message<Transcript>,
-) -> Option<Unanswered> {
-    if state.front_end.in_flight.is_empty() && !state.front_end.outbox.is_empty() {
-        return Some(Unanswered::Queue { client });
+fn unanswered_at_client(client: &Client<'_>, message: &Message<Transcript>) -> Option<Unanswered> {
+    let front_end = &client.state.front_end;
+    if front_end.in_flight.is_empty() && !front_end.outbox.is_empty() {
+        return Some(Unanswered::Queue { client: client.id });
     }
 
-    let id = clients::open_requests(client, state).find(|id| responds_to(message) == Some(*id))?;
+    let id = responds_to(message).filter(|id| client.awaits(*id))?;
     match message {
         Message::QueryReply { answer, .. } => {
             Some(Unanswered::Answer { id, updates: Updates::of(answer) })
@@ -169,12 +167,20 @@ fn unanswered_at_client(
     }
 }
 
-/// Checks that a read-only replica has made no record.
-pub(crate) fn accepts_no_update(replica: &ReplicaView<'_>) -> Result<(), Violation> {
-    let Some((record, update)) = replica.own_records.first() else { return Ok(()) };
+/// Checks that a read-only replica has made no record, beyond the `first_count` that it had at the start.
+pub(crate) fn accepts_no_update(
+    replica: &ReplicaView<'_>,
+    first_count: u64,
+) -> Result<(), Violation> {
+    let record = RecordKey { origin: replica.id, seq: first_count + 1 };
+    if !replica.has_record(record) {
+        return Ok(());
+    }
 
+    let own = replica.own_records.iter().find(|(key, _)| *key == record);
+    let update = own.map_or("an update".into(), |(_, update)| format!("update {update}"));
     let reason = format!(
-        "{:?} is read-only, but has accepted update {update} as its record {record:?}",
+        "{:?} is read-only, but has accepted {update} as its record {record:?}",
         replica.id
     );
     Err(Violation { breaks: Some(READ_ONLY), reason })

@@ -11,10 +11,13 @@ use chinwag_proto::{
     causal::{ClientId, RequestId, Serial},
     service::Service,
 };
+use stateright::actor::Id;
 
 /// A client in one state of a model.
 pub(crate) struct Client<'a, S: Service = Transcript> {
     pub id: ClientId,
+    /// The identifier of its first request.
+    pub first: RequestId,
     pub script: &'a [Line<S>],
     pub state: &'a ClientState<S>,
     repeats: Repeats,
@@ -28,7 +31,8 @@ pub(crate) fn clients<'a, S: Checked>(
     let actors = model.system.actors.iter().zip(&state.actor_states);
     actors.filter_map(|(actor, state)| match (&actor.role, &**state) {
         (Role::Client { front_end, script, .. }, ActorState::Client(state)) => {
-            Some(Client { id: front_end.id, script, state, repeats: model.repeats })
+            let first = model.cluster.first_request(front_end.id);
+            Some(Client { id: front_end.id, first, script, state, repeats: model.repeats })
         }
         _ => None,
     })
@@ -39,17 +43,28 @@ pub(crate) fn all_are_done<S: Checked>(model: &ClusterModel<S>, state: &State<S>
     clients(model, state).all(|client| client.is_done())
 }
 
-/// Returns the identifiers of the requests that a client has sent, and for whose responses it still waits.
-pub(crate) fn open_requests<S: Service>(
-    client: ClientId,
-    state: &ClientState<S>,
-) -> impl Iterator<Item = RequestId> {
-    let incarnation = state.restarts.into();
-    let numbers = state.front_end.in_flight.keys();
-    numbers.map(move |&number| RequestId { client, serial: Serial { incarnation, number } })
+/// Returns the client with this address, or `None` for a replica.
+pub(crate) fn at<'a, S: Checked>(
+    model: &'a ClusterModel<S>,
+    state: &'a State<S>,
+    address: Id,
+) -> Option<Client<'a, S>> {
+    clients(model, state).nth(usize::from(address).checked_sub(model.cluster.replicas.into())?)
 }
 
 impl<S: Service> Client<'_, S> {
+    /// Returns the identifier that the request with this number has in the client's present incarnation.
+    pub fn request(&self, number: u64) -> RequestId {
+        let incarnation = self.first.serial.incarnation + u128::from(self.state.restarts);
+        RequestId { client: self.id, serial: Serial { incarnation, number } }
+    }
+
+    /// Returns whether the client has sent this request, and still waits for its response.
+    pub fn awaits(&self, id: RequestId) -> bool {
+        let number = id.serial.number;
+        id == self.request(number) && self.state.front_end.in_flight.contains_key(&number)
+    }
+
     /// Returns whether the client has finished its script.
     pub fn is_done(&self) -> bool {
         let ClientState { front_end, answers, next_line, .. } = self.state;
@@ -78,7 +93,7 @@ impl Client<'_> {
     /// Returns the number under which values list the update in this line of the script, if it has one.
     pub fn listed(&self, line: usize) -> Option<u8> {
         let op = script::written(&self.script[line])?;
-        Some(self.repeats.listed(script::request_id(self.id, self.script, line), *op))
+        Some(self.repeats.listed(script::request_id(self.first, self.script, line), *op))
     }
 
     /// Returns the updates that the client has made, and for which its front end no longer waits.

@@ -12,9 +12,12 @@ use crate::{
 };
 use chinwag_proto::{
     actor::{GossipActor, Line, Role},
-    causal::{ClientId, ReplicaId, Routing},
+    causal::{ClientId, ReplicaId, RequestId, Routing, Serial},
 };
 use std::{fmt, sync::Arc};
+
+/// A spawned client takes its incarnation from the clock, in milliseconds since 1970. This one is from 2027.
+const LARGE_INCARNATION: u128 = 1_800_000_000_000;
 
 /// A small cluster, with the requests of its clients and the faults that it suffers.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +64,8 @@ pub enum Feature {
     RepeatedCrashes,
     /// Until the faults stop, gossip reaches only replicas with higher numbers.
     OneWayLinks,
-    /// Each replica has already accepted 2³² - 1 updates.
+    /// Each replica has already accepted 2³² - 1 updates, and each client has an incarnation as large as
+    /// those of spawned ones.
     LargeCounts,
     /// The client fe0 claims to have seen the first update of rm0, which need not exist yet.
     ForgedTimestamp,
@@ -95,7 +99,11 @@ impl Feature {
             "replicas crash and recover any number of times",
         ),
         (Self::OneWayLinks, "one-way-links", "gossip reaches only replicas with higher numbers"),
-        (Self::LargeCounts, "large-counts", "each replica has already accepted 2^32 - 1 updates"),
+        (
+            Self::LargeCounts,
+            "large-counts",
+            "each replica has accepted 2^32 - 1 updates, and incarnations are times",
+        ),
         (
             Self::ForgedTimestamp,
             "forged-timestamp",
@@ -460,6 +468,17 @@ impl Cluster {
         (0..self.replicas).map(ReplicaId).skip(self.writable().len())
     }
 
+    /// Returns the number of updates that each replica has accepted before a run.
+    pub(crate) fn first_count(&self) -> u64 {
+        if self.has(Feature::LargeCounts) { u32::MAX.into() } else { 0 }
+    }
+
+    /// Returns the identifier of a client's first request.
+    pub(crate) fn first_request(&self, client: ClientId) -> RequestId {
+        let incarnation = if self.has(Feature::LargeCounts) { LARGE_INCARNATION } else { 0 };
+        RequestId { client, serial: Serial { incarnation, number: 0 } }
+    }
+
     /// Returns whether a feature is switched on.
     pub fn has(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
@@ -482,26 +501,13 @@ impl Cluster {
 
     /// Returns whether a client acknowledges one of its updates with a later one.
     pub fn has_acknowledgement(&self) -> bool {
-        let scripts = self.scripts();
-        scripts.iter().any(|lines| script::acknowledged(ClientId(0), lines).next().is_some())
-    }
-
-    /// Returns whether a client can send an update to a read-only replica, which it does not choose by itself.
-    pub fn may_write_at_read_only(&self) -> bool {
-        let names_one = |line: &Line<Transcript>| {
-            let is_named = |id| matches!(line, Line::Send { to, .. } if *to == Some(id));
-            script::written(line).is_some() && self.read_only().any(is_named)
-        };
-        let goes_round = self.has(Feature::Home) && (self.retries > 0 || self.has(Feature::Copies));
-        let begins_there = self.has(Feature::Home) && self.clients.len() > self.writable().len();
-
-        self.has(Feature::ReadOnly)
-            && (goes_round || begins_there || self.scripts().iter().flatten().any(names_one))
+        let first = self.first_request(ClientId(0));
+        self.scripts().iter().any(|lines| script::acknowledged(first, lines).next().is_some())
     }
 
     /// Returns the writes that repeat an operation.
     pub fn repeats(&self) -> Repeats {
-        Repeats::of(&self.scripts())
+        Repeats::of(self)
     }
 
     /// Returns the number of reads and writes of all clients.
@@ -559,10 +565,11 @@ impl Cluster {
                     node.batch = 2;
                 }
                 if self.has(Feature::LargeCounts) {
-                    *initial = Arc::new(replica_at(node.membership, u32::MAX.into()));
+                    *initial = Arc::new(replica_at(node.membership, self.first_count()));
                 }
             }
             Role::Client { front_end, seen, .. } => {
+                front_end.incarnation = self.first_request(front_end.id).serial.incarnation;
                 if self.has(Feature::Copies) {
                     front_end.copies = 2;
                 }

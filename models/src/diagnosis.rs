@@ -7,7 +7,7 @@
 use crate::{
     Transcript,
     causality::Causality,
-    clients::{self, Client, clients},
+    clients::{Client, clients},
     fair_run::{Ending, Step},
     model::{Action, ClusterModel, State, in_flight, replica_state, replicas},
     script,
@@ -15,7 +15,7 @@ use crate::{
 use chinwag_proto::{
     Message,
     actor::{ClientState, Line},
-    causal::{LogRecord, RecordKey, ReplicaId, RequestId, Serial, Timestamp},
+    causal::{LogRecord, RecordKey, ReplicaId, RequestId, Timestamp},
     node::ReplicaState,
     service::Request,
 };
@@ -141,8 +141,8 @@ struct OpenLine {
 }
 
 fn first_open_line(client: &Client<'_>) -> Option<OpenLine> {
-    let ClientState { front_end, answers, next_line, restarts } = client.state;
-    let next = Serial { incarnation: (*restarts).into(), number: front_end.next };
+    let ClientState { front_end, answers, next_line, .. } = client.state;
+    let next = client.request(front_end.next);
     let mut reads = 0;
 
     for (index, line) in client.script.iter().enumerate() {
@@ -156,11 +156,9 @@ fn first_open_line(client: &Client<'_>) -> Option<OpenLine> {
                 OpenLine { index, id: None }
             }
             Line::Send { .. } => {
-                let id = script::request_id(client.id, client.script, index);
-                let is_open =
-                    clients::open_requests(client.id, client.state).any(|open| open == id);
+                let id = script::request_id(client.first, client.script, index);
                 reads += usize::from(script::is_read(line));
-                if id.serial < next && !is_open && reads <= answers.len() {
+                if id < next && !client.awaits(id) && reads <= answers.len() {
                     continue;
                 }
                 OpenLine { index, id: Some(id) }

@@ -4,6 +4,7 @@
 use crate::{
     Checked, Transcript,
     causality::Updates,
+    clients,
     clusters::{Cluster, Feature},
     model::{Action, ClusterModel, Packet, State, in_flight, is_gossip, replica_state},
 };
@@ -22,8 +23,8 @@ pub struct History {
     pub retries_left: u8,
     /// Whether a replica may still crash.
     pub may_crash: bool,
-    /// Whether a client has timed out, or has reason to: the network has lost one of its messages, or a crash
-    /// has lost its waiting query.
+    /// Whether a client has timed out, or has reason to: the network has lost one of its messages, a crash
+    /// has lost its waiting query, or a read-only replica has refused an update that it has not sent on.
     pub has_client_fault: bool,
     /// The waiting queries that a crash has lost, in a cluster without retries. Each may be retried once.
     pub lost_queries: Vec<RequestId>,
@@ -136,6 +137,9 @@ pub(crate) fn note_step<S: Checked>(
             let delivery = Delivery { model, packet: Packet { src, dst, msg }, before, after };
             let (unanswered, may_bounce) =
                 (model.built_in.unanswered(&delivery), delivery.may_bounce());
+            let needs_timer = delivery.leaves_refused_update();
+
+            after.history.has_client_fault |= needs_timer;
             after.history.unanswered = unanswered;
             after.history.may_bounce = may_bounce;
         }
@@ -182,12 +186,35 @@ impl<S: Checked> Delivery<'_, S> {
         has_chosen || self.has_sent(is_step_back)
     }
 
+    /// Returns the update that a read-only replica refuses with this message, if that is so.
+    fn refused_update(&self) -> Option<RequestId> {
+        match self.packet.msg.0 {
+            Message::Refused { id, reason: Refusal::ReadOnly }
+                if self.model.is_read_only(self.packet.src) =>
+            {
+                Some(id)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether a client leaves it to its timer to retry an update that a read-only replica has refused.
+    /// That is slower than our front end, but no mistake.
+    fn leaves_refused_update(&self) -> bool {
+        let Some(id) = self.refused_update() else { return false };
+        let is_open = clients::at(self.model, self.after, self.packet.dst)
+            .is_some_and(|client| client.awaits(id));
+
+        let at = usize::from(self.packet.dst);
+        let has_chosen = self.after.random_choices[at] != self.before.random_choices[at];
+        is_open && !has_chosen && !self.has_sent(|_| true)
+    }
+
     /// Returns whether a read-only replica has refused an update, and its client has only sent that on: to a
     /// replica that takes updates, or else to the next one in turn, which leads to such a replica too.
     fn moves_on_after_refusal(&self) -> bool {
         let Self { model, packet, before, after } = self;
-        let is_refusal = matches!(packet.msg.0, Message::Refused { reason: Refusal::ReadOnly, .. });
-        if !is_refusal || !model.is_read_only(packet.src) {
+        if self.refused_update().is_none() {
             return false;
         }
 

@@ -237,6 +237,14 @@ pub fn on_whole_state<S: Checked>(model: &ClusterModel<S>) -> Vec<&'static str> 
     names
 }
 
+/// Returns whether a property could tell the states apart in which a response is on its way. An `eventually`
+/// sees only the ends of runs, in which none is.
+pub fn sees_any_moment<S: Checked>(model: &ClusterModel<S>) -> bool {
+    !model.invariants.is_empty()
+        || !on_whole_state(model).is_empty()
+        || !added_with(model, Expectation::Sometimes).is_empty()
+}
+
 /// Returns the names of the reader's properties with this expectation.
 pub fn added_with<S: Checked>(model: &ClusterModel<S>, wanted: Expectation) -> Vec<&'static str> {
     let added = added(model).into_iter().filter(|own| own.expectation == wanted);

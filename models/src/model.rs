@@ -12,6 +12,7 @@
 use crate::{
     Checked, Transcript,
     assumptions::Assumptions,
+    clients,
     clusters::{Cluster, Feature},
     fair_run::LastRun,
     folded::Doubt,
@@ -130,6 +131,10 @@ pub struct Progress<S: Checked> {
     pub(crate) has_added_properties: AtomicBool,
     /// Whether the search also tries the runs in which a response arrives late. See `is_urgent`.
     pub delays_responses: AtomicBool,
+    /// Whether an update has reached a read-only replica. Otherwise the search says nothing about those.
+    pub has_tried_read_only: AtomicBool,
+    /// Whether the search for the witnesses has met its limit, so that an absent one may still occur.
+    pub has_given_up_on_witnesses: AtomicBool,
     /// The edits of the protocol that would mislead the search.
     pub assumptions: Assumptions<S>,
     pub(crate) last_run: LastRun<S>,
@@ -309,9 +314,16 @@ impl<S: Checked> ClusterModel<S> {
         let Action::Deliver { src, dst, msg } = action else { return next };
         let packet = || Packet { src: *src, dst: *dst, msg: msg.clone() };
 
+        if matches!(msg.0, Message::Update(_)) && self.is_read_only(*dst) {
+            self.progress.has_tried_read_only.store(true, Relaxed);
+        }
+
         let next = next.unwrap_or_else(|| self.consume_ignored(state, packet()));
-        if self.is_urgent(action) {
-            self.progress.assumptions.check_response(self.client_id(*dst), state, &packet(), &next);
+        if self.is_urgent(action)
+            && let Some(before) = clients::at(self, state, *dst)
+            && let Some(after) = clients::at(self, &next, *dst)
+        {
+            self.progress.assumptions.check_response(&before, &msg.0, &after);
         }
         Some(next)
     }
@@ -381,7 +393,7 @@ impl<S: Checked> Model for ClusterModel<S> {
                 self.sample(state, &action, next.as_ref());
             }
             if let Some(next) = &next {
-                self.progress.assumptions.check_encoding(state, next);
+                self.progress.assumptions.check_encoding(Some(state), next);
             }
             next
         });

@@ -119,7 +119,7 @@ pub fn size_of_pairs(searched: &[Scope]) -> Option<usize> {
 
 /// Returns the names of each two features that meet in a program, with the requests of their largest scope.
 /// Retries and varieties count as features.
-pub fn pairs(scopes: &[Scope]) -> BTreeMap<[&'static str; 2], usize> {
+fn pairs(scopes: &[Scope]) -> BTreeMap<[&'static str; 2], usize> {
     let mut sizes = BTreeMap::new();
 
     for scope in scopes.iter().filter(|scope| scope.clients == ANY) {

@@ -76,7 +76,7 @@ pub const GUARANTEES: [Guarantee; 8] = [
 const CONSISTENT_ANSWERS: &str = "an answer reflects all that its client has seen";
 const CAUSAL_ORDER: &str = "replicas apply each update once, in causal order";
 const REPLICAS_RESPOND: &str = "no request waits without need";
-const CLIENTS_GO_ON: &str = "a client goes on without gossip";
+const CLIENTS_GO_ON: &str = "no client waits without need in a quiet cluster";
 const EVENTUAL_RESPONSES: &str = "every request is eventually answered";
 const EVENTUAL_AGREEMENT: &str = "all replicas eventually apply all updates";
 pub(crate) const ONE_REPLICA: &str = "any one replica is enough for the clients";
@@ -106,7 +106,7 @@ enum Condition {
     EachRead(fn(&Read<'_>, &Causes) -> Result<(), Violation>),
     EachValue(fn(ReplicaId, &Transcript, &Causes) -> Result<(), Violation>),
     /// Judges each read-only replica.
-    EachReadOnly(fn(&ReplicaView<'_>) -> Result<(), Violation>),
+    EachReadOnly(fn(&ReplicaView<'_>, u64) -> Result<(), Violation>),
     /// Judges each state in which a replica delays a request.
     EachDelay(fn(&Waits<'_>, &History) -> Result<(), Violation>),
     /// Judges each open request in a quiet state, unless a fault has hit a client.
@@ -175,7 +175,7 @@ impl Property {
                     let ActorState::Replica(replica) = &*state.actor_states[id.index()] else {
                         unreachable!("the replicas come before the clients")
                     };
-                    check(&ReplicaView::new(id, replica))?;
+                    check(&ReplicaView::new(id, replica), model.cluster.first_count())?;
                 }
                 Ok(())
             }
@@ -411,7 +411,7 @@ fn identifiers_leave(model: &ClusterModel, ending: &Ending) -> Result<(), Violat
     let end = &ending.state;
 
     for client in clients(model, end) {
-        for (id, later_line) in script::acknowledged(client.id, client.script) {
+        for (id, later_line) in script::acknowledged(client.first, client.script) {
             let later = client.listed(later_line).expect("only an update acknowledges another");
             let keeper = replicas(end).find(|(_, replica)| {
                 replica.has_executed(id) && replica.value().0.contains(&later)

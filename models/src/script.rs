@@ -67,9 +67,9 @@ pub fn told<S: Service>(line: &Line<S>) -> Option<ClientId> {
     }
 }
 
-/// Returns the identifier of the request in the line with this index.
-pub(crate) fn request_id(client: ClientId, script: &[Line<Transcript>], index: usize) -> RequestId {
-    let mut serial = Serial::default();
+/// Returns the identifier of the request in the line with this index. `first` is that of the script's first.
+pub(crate) fn request_id(first: RequestId, script: &[Line<Transcript>], index: usize) -> RequestId {
+    let mut serial = first.serial;
     for line in &script[..index] {
         if let Line::Restart = line {
             serial = Serial { incarnation: serial.incarnation + 1, number: 0 };
@@ -77,27 +77,24 @@ pub(crate) fn request_id(client: ClientId, script: &[Line<Transcript>], index: u
             serial.number += 1;
         }
     }
-    RequestId { client, serial }
+    RequestId { serial, ..first }
 }
 
 /// Returns the updates of a script that a later update of it acknowledges in every run. Each has its
 /// identifier, and the index of that later line.
 pub(crate) fn acknowledged(
-    client: ClientId,
+    first: RequestId,
     script: &[Line<Transcript>],
 ) -> impl Iterator<Item = (RequestId, usize)> {
     let updates = (0..script.len()).filter(|&index| written(&script[index]).is_some());
 
     updates.clone().filter_map(move |earlier| {
-        let id = request_id(client, script, earlier);
+        let id = request_id(first, script, earlier);
 
         // An independent update can leave while the earlier one is still open, unless a restart is between.
         let acknowledges = |&later: &usize| {
-            matches!(script[later], Line::Send { request: Request::Update(_), .. }) || {
-                request_id(client, script, later).serial.incarnation
-            } > {
-                id.serial.incarnation
-            }
+            matches!(script[later], Line::Send { request: Request::Update(_), .. })
+                || script[earlier..later].iter().any(|line| matches!(line, Line::Restart))
         };
         let later = updates.clone().filter(|&later| later > earlier).find(acknowledges)?;
         Some((id, later))

@@ -109,8 +109,6 @@ pub fn search_model(model: &ClusterModel) -> Report {
             return search_plain(model);
         }
 
-        // The smaller models have run the same handlers, and have sampled their first steps.
-        model.skip_first_samples();
         search_with_witnesses(model, model.steps_max)
     })
 }
@@ -147,6 +145,7 @@ fn watch_assumptions<S: Checked>(
 ) -> Report<S> {
     prepare(model);
     let assumptions = &model.progress.assumptions;
+    assumptions.check_encoding(None, &model.init_states()[0]);
 
     let mut report = search(model);
     let is_complete = matches!(
@@ -182,10 +181,7 @@ pub fn prepare<S: Checked>(model: &ClusterModel<S>) {
         panic!("{error}");
     }
 
-    // An `eventually` sees only the ends of runs, in which no response is on its way.
-    let sees_any_moment = !model.invariants.is_empty()
-        || !judge::on_whole_state(model).is_empty()
-        || !judge::added_with(model, Expectation::Sometimes).is_empty();
+    let sees_any_moment = judge::sees_any_moment(model);
     if sees_any_moment {
         model.progress.delays_responses.store(true, Relaxed);
     }
@@ -205,6 +201,9 @@ enum Folding {
 fn search_with_witnesses<S: Checked>(model: &ClusterModel<S>, steps_max: usize) -> Report<S> {
     let checker = look_for(model, &model.witnesses, steps_max);
     let absent = missed(&checker, &model.witnesses);
+    if !absent.is_empty() && checker.state_count() >= steps_max {
+        model.progress.has_given_up_on_witnesses.store(true, Relaxed);
+    }
 
     let report = match Counterexample::from_checker(&checker) {
         Some(found) => {

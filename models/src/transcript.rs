@@ -1,8 +1,7 @@
 //! A service that remembers the order of execution, for checkers. It is not meant for applications.
 
-use crate::{Checked, invariants::Invariant, own_properties, script};
+use crate::{Checked, clusters::Cluster, invariants::Invariant, own_properties, script};
 use chinwag_proto::{
-    actor::Line,
     causal::{ClientId, RequestId, Update},
     service::{AppliedUpdate, Encoding, Request, Service},
 };
@@ -46,7 +45,8 @@ pub(crate) struct Repeat {
 
 impl Repeats {
     /// Finds the repeated operations in the scripts of all clients. Panics if these have over 256 updates.
-    pub(crate) fn of(scripts: &[Vec<Line<Transcript>>]) -> Self {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        let scripts = cluster.scripts::<Transcript>();
         let written: Vec<_> =
             scripts.iter().flatten().filter_map(script::written).copied().collect();
         let numbers = (FIRST_ALIAS..=u8::MAX).chain(0..FIRST_ALIAS);
@@ -54,13 +54,13 @@ impl Repeats {
 
         let mut earlier = Vec::new();
         let mut repeats = Vec::new();
-        for (client, lines) in (0..).map(ClientId).zip(scripts) {
+        for (client, lines) in (0..).map(ClientId).zip(&scripts) {
             for (index, line) in lines.iter().enumerate() {
                 let Some(&op) = script::written(line) else { continue };
                 if earlier.contains(&op) {
                     let alias = unused.next().expect("there is a number for each update");
                     repeats.push(Repeat {
-                        id: script::request_id(client, lines, index),
+                        id: script::request_id(cluster.first_request(client), lines, index),
                         op,
                         alias,
                     });

@@ -50,7 +50,7 @@ impl Service for Set {
 // ANCHOR: checked
 impl Checked for Set {
     const REQUESTS: &str = "`add:N` and `remove:N`, with N from 0 to 255, and `read`";
-    const CLIENTS: &[&str] = &["add:1 remove:1", "add:1"];
+    const CLIENTS: &[&str] = &["add:1 remove:1", "add:1 read"];
 
     fn request(word: &str) -> Option<Request<Self>> {
         match word.split_once(':') {

@@ -7,7 +7,6 @@ use chinwag_models::{
     programs, validation,
 };
 use clap::Args;
-use stateright::Expectation;
 use std::num::NonZeroUsize;
 
 /// Maximum number of steps in a program, in a cluster of your own, or with a property of your own. Such a
@@ -39,18 +38,13 @@ impl Bounds {
         }
 
         let is_model = plan::is_model(&model.cluster);
-        let delays_responses = || {
-            !model.invariants.is_empty()
-                || !judge::on_whole_state(&model).is_empty()
-                || !judge::added_with(&model, Expectation::Sometimes).is_empty()
-        };
         if let Some(steps_max) = self.steps_max {
             model.steps_max = steps_max.get();
         } else if model.cluster.name == programs::NAME || (!is_model && form != Form::Plain) {
             model.steps_max = OWN_STEPS_MAX;
         } else if !is_model || self.in_flight.is_some() {
             model.steps_max = WIDER_STEPS_MAX;
-        } else if delays_responses() {
+        } else if judge::sees_any_moment(&model) {
             model.steps_max = OWN_STEPS_MAX;
         }
 

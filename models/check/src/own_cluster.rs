@@ -79,11 +79,6 @@ pub struct Options {
 type Script<S> = Vec<Line<S>>;
 
 impl Options {
-    /// Returns whether the command line has the scripts of the clients.
-    pub fn has_scripts(&self) -> bool {
-        !self.client.is_empty()
-    }
-
     /// Returns the cluster that the options describe. `retries` is the default of their option.
     pub fn cluster<S: Checked>(&self, retries: u8) -> Result<Cluster> {
         // A `Cluster` borrows its lists for the whole program, because the built-in ones are constants.
@@ -93,7 +88,11 @@ impl Options {
             name: NAME,
             witness: witnesses::SERVED_REQUEST,
             replicas: self.replicas.unwrap_or(2),
-            clients: if self.has_scripts() { Vec::from_iter(clients).leak() } else { S::CLIENTS },
+            clients: if self.client.is_empty() {
+                S::CLIENTS
+            } else {
+                Vec::from_iter(clients).leak()
+            },
             gossip_in_flight: 1,
             retries: self.retries.unwrap_or(retries),
             features: features.collect::<Result<Vec<_>>>()?.leak(),
@@ -120,7 +119,7 @@ impl Options {
 pub fn to_arguments(cluster: &Cluster) -> String {
     let mut arguments = format!(" --replicas {}", cluster.replicas);
     for words in cluster.clients {
-        arguments += &format!(" --client \"{words}\"");
+        arguments += &format!(" --client {}", quoted(words));
     }
     if cluster.retries > 0 {
         arguments += &format!(" --retries {}", cluster.retries);
@@ -130,6 +129,15 @@ pub fn to_arguments(cluster: &Cluster) -> String {
         arguments += &format!(" --with {}", names.join(","));
     }
     arguments
+}
+
+/// Quotes a script for a shell.
+pub fn quoted(script: &str) -> String {
+    if script.contains(['"', '$', '`', '\\', '!']) {
+        format!("'{}'", script.replace('\'', r"'\''"))
+    } else {
+        format!("\"{script}\"")
+    }
 }
 
 /// Says which parts of a server's gossip a cluster leaves out, and how to add them.

@@ -7,7 +7,7 @@ use crate::{
 };
 use chinwag_models::{
     Checked, Repeats, Transcript,
-    clusters::Cluster,
+    clusters::{Cluster, Feature},
     judge,
     model::{ClusterModel, Form},
     programs::{self, Scope},
@@ -26,8 +26,13 @@ const UNKNOWN_PROGRAMS_MAX: usize = 10;
 /// steps.
 const WASTEFUL_STEPS_MAX: usize = 6_000_000;
 
+/// The features without which a program is still valid. Each one makes a run harder to read.
+const OPTIONAL_FEATURES: [Feature; 7] = {
+    use Feature::{Batches, Copies, Crashes, Fragments, LargeCounts, Pulls, Relays};
+    [LargeCounts, Crashes, Batches, Fragments, Relays, Pulls, Copies]
+};
+
 /// All that a command searches.
-#[derive(Clone)]
 pub struct Plan<S: Checked = Transcript> {
     /// Some or all of the models, or one cluster from the command line.
     pub models: Vec<ClusterModel<S>>,
@@ -39,6 +44,8 @@ pub struct Plan<S: Checked = Transcript> {
     pub programs: Vec<ClusterModel<S>>,
     /// The way to search each of these.
     pub search_program: Search<S>,
+    /// Makes the model of a further program.
+    pub model_of: Box<dyn Fn(Cluster) -> ClusterModel<S>>,
     /// The whole name of the seeded bug, if there is one.
     pub seeded_bug: Option<&'static str>,
     /// Whether the command sets the limit on the steps of a search.
@@ -59,6 +66,8 @@ pub struct Worst<S: Checked> {
 pub struct Searched<S: Checked> {
     pub worst: Worst<S>,
     pub absent: Vec<Absence>,
+    /// Whether an update has reached a read-only replica in any of the searches.
+    pub has_tried_read_only: bool,
 }
 
 /// A hard situation that a search has looked for in vain.
@@ -79,9 +88,11 @@ impl<S: Checked> Plan<S> {
             let Report { outcome, absent, .. } = search_own(model, self.search_model)?;
             let absent =
                 absent.iter().map(|situation| Absence { model: model.cluster.name, situation });
+            let worst = Worst { model: model.clone(), outcome };
             return Ok(Searched {
-                worst: Worst { model: model.clone(), outcome },
+                worst,
                 absent: absent.collect(),
+                has_tried_read_only: has_tried_read_only(&models),
             });
         }
 
@@ -101,9 +112,40 @@ impl<S: Checked> Plan<S> {
         if let Some(program) = await_programs(&programs, of_programs)?
             && (ends_the_plan(&program.outcome) || matches!(searched.worst.outcome, Outcome::Holds))
         {
-            searched.worst = program;
+            searched.worst = self.simplify(program);
         }
+        searched.has_tried_read_only |= has_tried_read_only(&programs);
         Ok(searched)
+    }
+
+    /// Takes each feature away from a failing program that its violation does not need.
+    fn simplify(&self, mut failure: Worst<S>) -> Worst<S> {
+        let Outcome::Violated(run) = &failure.outcome else { return failure };
+        let property = run.property();
+
+        for feature in OPTIONAL_FEATURES {
+            let ClusterModel { cluster, steps_max, form, ref waived, .. } = failure.model;
+            let is_needed = feature == Feature::Relays && cluster.has(Feature::Ring);
+            if is_needed || !cluster.has(feature) {
+                continue;
+            }
+
+            let others = cluster.features.iter().copied().filter(|other| *other != feature);
+            let simpler =
+                (self.model_of)(Cluster { features: Vec::from_iter(others).leak(), ..cluster });
+            let model = ClusterModel { steps_max, form, ..simpler.without(waived) };
+            match watch::search(&model, self.search_program).outcome {
+                Outcome::Violated(run) if run.property() == property => {
+                    failure = Worst { model, outcome: Outcome::Violated(run) };
+                }
+                Outcome::Unfinished(obstacle) if must_exit(obstacle) => break,
+                Outcome::Holds
+                | Outcome::Violated(_)
+                | Outcome::Vacuous(_)
+                | Outcome::Unfinished(_) => {}
+            }
+        }
+        failure
     }
 
     /// Raises a low default limit on the steps of a model in which a property is waived.
@@ -176,14 +218,21 @@ fn await_models<S: Checked>(
         let mark = if is_plain(model) { ' ' } else { '*' };
         writeln!(out, "  {name:<15} {replicas:>8} {states:>7}{mark} {result:<6} {}", witness.name)?;
 
-        if !matches!(outcome, Outcome::Holds) {
+        // Of the models without a verdict, the first one is the simplest.
+        let is_first_problem =
+            matches!(worst.outcome, Outcome::Holds) && !matches!(outcome, Outcome::Holds);
+        if is_first_problem || ends_the_plan(&outcome) {
             worst = Worst { model: model.clone(), outcome };
         }
         if ends_the_plan(&worst.outcome) {
             break;
         }
     }
-    Ok(Searched { worst, absent: absences })
+    Ok(Searched { worst, absent: absences, has_tried_read_only: has_tried_read_only(models) })
+}
+
+fn has_tried_read_only<S: Checked>(models: &[ClusterModel<S>]) -> bool {
+    models.iter().any(|model| model.progress.has_tried_read_only.load(Relaxed))
 }
 
 /// Returns whether the states that the search of a model has counted are those of the plain form.
@@ -297,7 +346,7 @@ fn search_own<S: Checked>(model: &ClusterModel<S>, search: Search<S>) -> Result<
         writeln!(
             out,
             "The property \"{name}\" may look at the whole state, which only the plain form has.\n\
-             That is far slower. Keep the cluster small, or state the property as an `Invariant`."
+             That is far slower. If it takes too long, try --retries 0, or state the property as an `Invariant`."
         )?;
     }
     writeln!(out)?;

@@ -241,6 +241,7 @@ impl ModelOptions {
             scopes,
             programs,
             search_program: search::search_program,
+            model_of: Box::new(move |cluster| ClusterModel::new(cluster, variant)),
             seeded_bug,
             has_own_limit: self.bounds.steps_max.is_some(),
             command: "cargo run --bin check --".into(),

@@ -77,7 +77,7 @@ fn help<S: Checked>() -> String {
 
 /// Returns the default scripts as arguments, each after a space.
 fn clients<S: Checked>() -> String {
-    S::CLIENTS.iter().map(|script| format!(" --client \"{script}\"")).collect()
+    S::CLIENTS.iter().map(|script| format!(" --client {}", own_cluster::quoted(script))).collect()
 }
 
 impl Options {
@@ -85,13 +85,8 @@ impl Options {
     fn plan<S: Checked>(&self) -> Result<Plan<S>> {
         let command = env::args().next().unwrap_or_default();
         let cluster = self.cluster.cluster::<S>(RETRIES).map_err(|mistake| {
-            // A mistake in the default scripts would make the example wrong too.
-            let remedy = if self.cluster.has_scripts() {
-                format!("For example: {command} check{}", clients::<S>())
-            } else {
-                "Without --client, the scripts are those of `CLIENTS`".into()
-            };
-            format!("{}.\n{remedy}", mistake.problem)
+            let defaults = clients::<S>();
+            format!("{}.\nThe default scripts, from `CLIENTS`, are:{defaults}", mistake.problem)
         })?;
 
         let mut arguments = self.bounds.to_arguments();
@@ -106,6 +101,7 @@ impl Options {
             scopes: Vec::new(),
             programs: Vec::new(),
             search_program: search::search_service,
+            model_of: Box::new(ClusterModel::of_service),
             seeded_bug: None,
             has_own_limit: self.bounds.steps_max.is_some(),
             command,

@@ -7,7 +7,7 @@ use chinwag_models::{Checked, script};
 use chinwag_proto::{
     Effects, Event, Message, Sender,
     actor::{ActorState, GossipActor, Line, Role, Sortable},
-    causal::{FrontEnd, FrontEndState, ReplicaId, Routing, Timestamp},
+    causal::{FrontEnd, FrontEndState, LogRecord, ReplicaId, Routing, Timestamp},
     membership::MEMBERS_MAX,
     node::{DurableState, Handlers, Input, ReplicaNode, ReplicaState, Steps},
     service::{self, Datum},
@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use stateright::actor::Id;
 use std::{
     io::{self, Write},
+    mem,
     net::{SocketAddrV4, UdpSocket},
     path::PathBuf,
     process,
@@ -28,6 +29,10 @@ use std::{
 
 /// Maximum size of a datagram over IPv4, in bytes.
 const DATAGRAM_BYTES_MAX: usize = 65_507;
+
+/// Maximum size of an operation, and of the records in one fragment of gossip, in bytes. The rest of a datagram
+/// is for the timestamps.
+const PAYLOAD_BYTES_MAX: usize = 60_000;
 
 #[derive(Args)]
 pub struct Options {
@@ -116,7 +121,8 @@ fn give_up_after(timeout: Duration) {
         thread::sleep(timeout);
         eprintln!(
             "error: a response is missing, so the outcome of that request is unknown. Are the replicas \
-             running? A read needs one that has all the updates which this front end has seen."
+             running, and from this program? A read needs one that has all the updates which this front \
+             end has seen."
         );
         process::exit(Exit::Unknown as i32);
     });
@@ -196,12 +202,19 @@ impl Options {
 
         let mut script = Vec::new();
         for word in self.requests.iter().flat_map(|text| text.split_whitespace()) {
-            let line = script::parse::<S>(word, self.replicas).filter(script::is_request);
+            let line = script::parse::<S>(word, self.replicas);
+            if let Some(Line::Restart) = line {
+                return Err(
+                    "each command is a restart already, so use two commands in place of `restart`"
+                        .into(),
+                );
+            }
+
+            let line = line.filter(script::is_request);
             let line = line.ok_or_else(|| format!("`{word}` is not a request. {usage}"))?;
 
-            // Each replica would refuse it, and the front end would go on trying.
-            if let Some(Err(reason)) = script::written(&line).map(service::validate::<S>) {
-                return Err(format!("the service refuses `{word}`: {reason}").into());
+            if let Some(op) = script::written(&line) {
+                validate::<S>(word, op)?;
             }
             script.push(line);
         }
@@ -210,6 +223,36 @@ impl Options {
             return Err(format!("a front end needs requests. {usage}").into());
         }
         Ok(script)
+    }
+}
+
+/// Refuses an update that the front end would go on trying in vain, or that gossip could not pass on.
+fn validate<S: Checked>(word: &str, op: &S::Op) -> Result<()> {
+    service::validate::<S>(op)
+        .map_err(|reason| format!("the service refuses `{word}`: {reason}"))?;
+
+    let bytes = encoding::size::<S, _>(op)?;
+    if bytes > PAYLOAD_BYTES_MAX {
+        return Err(format!(
+            "an update has {bytes} bytes, and the limit over UDP is {PAYLOAD_BYTES_MAX}"
+        )
+        .into());
+    }
+    Ok(())
+}
+
+/// Divides the gossip of a step into fragments that fit into a datagram each.
+fn fit_into_datagrams<S: Checked>(fx: &mut Effects<S>) {
+    for (to, message) in mem::take(&mut fx.sends) {
+        let Message::Gossip(gossip) = message else {
+            fx.sends.push((to, message));
+            continue;
+        };
+
+        // `encode_datagram` reports a record that cannot be encoded.
+        let bytes = |record: &LogRecord<S>| encoding::size::<S, _>(record).unwrap_or(0);
+        let fragments = gossip.fragments(PAYLOAD_BYTES_MAX, bytes);
+        fx.sends.extend(fragments.into_iter().map(|fragment| (to, Message::Gossip(fragment))));
     }
 }
 
@@ -270,7 +313,8 @@ impl<S: Checked> Steps<S> for ProcessSteps<S> {
         input: Input<S>,
     ) -> Effects<S> {
         self.print_input(&input);
-        let fx = Handlers.replica(node, state, input);
+        let mut fx = Handlers.replica(node, state, input);
+        fit_into_datagrams(&mut fx);
 
         if !fx.journal.is_empty() {
             self.save(&state.durable);

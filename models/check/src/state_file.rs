@@ -60,7 +60,8 @@ impl<S: Service> StateFile<S> {
 
         self.read().map_err(|error| {
             let path = self.path.display();
-            format!("cannot read {path}: {error}. Stop all actors, and delete {dir} to start anew")
+            format!("cannot read {path}: {error}. If another program has written it, use another --dir. \
+                 Otherwise stop all actors, and delete {dir} to start anew")
                 .into()
         })
     }

@@ -16,10 +16,14 @@ use chinwag_models::{
     properties::{
         COLLECTION, CONSISTENCY, CONVERGENCE, FORGETTING, GUARANTEES, Guarantee, READ_ONLY,
     },
+    script,
     search::Outcome,
 };
 use stateright::{Expectation, Model};
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    sync::atomic::Ordering::Relaxed,
+};
 
 /// The limit of each verdict that something holds.
 const NO_MORE: &str = "This says nothing about larger clusters.";
@@ -31,6 +35,8 @@ struct Verdict<'a, S: Checked> {
     last: Worst<S>,
     /// The hard situations that the last search has not found.
     absent: Vec<Absence>,
+    /// Whether an update has reached a read-only replica in the last search.
+    has_tried_read_only: bool,
     /// The violations that any of the searches has found.
     findings: Vec<Finding>,
     /// The place of the last counterexample.
@@ -52,7 +58,7 @@ pub fn verify_protocol(plan: &Plan) -> Result<Exit> {
     if let (Exit::Passed, Some(first)) = (exit, plan.scopes.first())
         && first.requests < programs::SIZE_MAX
     {
-        writeln!(out, "For one more request in every scope, add --size {}.", first.requests + 1)?;
+        writeln!(out, "For longer programs, add --size {}.", first.requests + 1)?;
     }
     writeln!(
         out,
@@ -83,16 +89,27 @@ pub fn verify_service<S: Checked>(plan: &Plan<S>) -> Result<Exit> {
         }
     }
 
+    let words = model.cluster.clients.iter().flat_map(|script| script.split_whitespace());
+    let mut lines = words.filter_map(|word| script::parse::<S>(word, model.cluster.replicas));
+    if !lines.any(|line| script::is_read(&line)) {
+        writeln!(
+            out,
+            "\nNo client reads, so the search has sent and encoded no query and no answer."
+        )?;
+    }
+
     writeln!(out, "\nThe properties of `{}`:", S::name())?;
     verdict.print_properties(&names)?;
 
     let exit = verdict.print_result(/* lacks_property */ false)?;
     if matches!(exit, Exit::Passed) && !verdict.absent.is_empty() {
-        writeln!(
-            out,
-            "It may say nothing about an unseen situation either. To reach all of them, let one client make \
-             two updates and another\none a third, at any of two replicas, with --retries 1."
-        )?;
+        let remark = if verdict.last.model.progress.has_given_up_on_witnesses.load(Relaxed) {
+            "An unseen situation may still occur in it, because only its shortest runs are searched for them."
+        } else {
+            "It says nothing about an unseen situation either. To reach all of them, let one client make two \
+             updates and\nanother one a third, at any of two replicas, with --retries 1."
+        };
+        writeln!(out, "{remark}")?;
     }
     Ok(exit)
 }
@@ -152,6 +169,8 @@ impl Verdict<'_, Transcript> {
 
     /// Returns the reason why the searches have had nothing to judge for a guarantee, if that is so.
     fn reason_to_skip(&self, guarantee: &Guarantee) -> Option<String> {
+        let is_complete = matches!(self.last.outcome, Outcome::Holds);
+
         if let Some(name) = missing_property(&self.last.model, guarantee) {
             Some(format!("the property \"{name}\" is missing"))
         } else if guarantee.text == CONSISTENCY && !self.has_any(Cluster::has_read) {
@@ -162,7 +181,7 @@ impl Verdict<'_, Transcript> {
             Some("no client writes".into())
         } else if guarantee.text == FORGETTING && !self.has_any(Cluster::has_acknowledgement) {
             Some("no client writes after its own write".into())
-        } else if guarantee.text == READ_ONLY && !self.has_any(Cluster::may_write_at_read_only) {
+        } else if guarantee.text == READ_ONLY && is_complete && !self.has_tried_read_only {
             Some("no update goes to one".into())
         } else {
             None
@@ -230,7 +249,7 @@ impl<'a, S: Checked> Verdict<'a, S> {
         let mut failed_in = None;
 
         loop {
-            let Searched { worst, absent } = plan.search(&waived)?;
+            let Searched { worst, absent, has_tried_read_only } = plan.search(&waived)?;
             print_outcome(plan, &worst)?;
             if let Outcome::Violated(run) = &worst.outcome {
                 findings.extend_from_slice(&run.findings);
@@ -238,7 +257,14 @@ impl<'a, S: Checked> Verdict<'a, S> {
             }
 
             let Some(waste) = worst.waste() else {
-                return Ok(Self { plan, last: worst, absent, findings, failed_in });
+                return Ok(Self {
+                    plan,
+                    last: worst,
+                    absent,
+                    has_tried_read_only,
+                    findings,
+                    failed_in,
+                });
             };
             waived.push(waste);
             writeln!(
@@ -336,7 +362,7 @@ fn sizes(scopes: &[Scope]) -> String {
     let plain = plain.join(", ");
     match programs::size_of_pairs(scopes) {
         Some(size) => format!(
-            "{plain}.\nEvery two faults and features have met in programs of up to {}",
+            "{plain}.\nEvery two faults and features have met, in scopes of at least {}",
             plan::requests(size)
         ),
         None => format!("{plain}.\nSome faults and features have not met each other"),

@@ -111,13 +111,15 @@ pub struct ProgressLine {
     began: Instant,
     updated: Instant,
     states: usize,
+    /// A model can need several searches in a row, each of which counts its own states.
+    search: usize,
     is_shown: bool,
 }
 
 impl ProgressLine {
     pub fn new(states: usize) -> Self {
         let now = Instant::now();
-        Self { began: now, updated: now, states, is_shown: false }
+        Self { began: now, updated: now, states, search: 1, is_shown: false }
     }
 
     /// Shows which of many short searches is running.
@@ -133,7 +135,14 @@ impl ProgressLine {
             return;
         }
 
-        let rate = states.saturating_sub(self.states) as f64 / self.updated.elapsed().as_secs_f64();
+        if states < self.states {
+            self.search += 1;
+            self.states = 0;
+        }
+
+        let label =
+            if self.search > 1 { format!("{label}, search {}", self.search) } else { label.into() };
+        let rate = (states - self.states) as f64 / self.updated.elapsed().as_secs_f64();
         let seconds = self.began.elapsed().as_secs();
         self.show(&format!("  {label}: {states} {unit} after {seconds} s, {rate:.0} {unit}/s"));
         self.states = states;

@@ -108,6 +108,27 @@ fn update_gets_past_several_read_only_replicas() {
 }
 
 #[test]
+fn read_only_replica_is_judged_only_if_an_update_reaches_it() {
+    let bug = "--seeded-bug=as a read replica";
+
+    for (args, word, exit_code) in [
+        (&["--client=write:1", "--client=read", "--with=read-only,home"][..], "SKIPPED", 0),
+        (&["--replicas=3", "--client=write:1", "--with=read-only,home,copies"], "SKIPPED", 0),
+        (&["--client=read", "--client=write:1", "--with=read-only,home"], "FAILS  ", 1),
+        (&["--replicas=3", "--client=write:1@rm2", "--with=read-only,read-only"], "FAILS  ", 1),
+    ] {
+        let text = check(&[args, &[bug]].concat(), exit_code);
+
+        assert!(text.contains(&format!("  {word} a read-only replica")), "{args:?}: {text}");
+    }
+}
+
+#[test]
+fn read_only_replica_alone_need_not_be_enough() {
+    check(&["--client=write:1@rm0", "--with=read-only", "--retries=1", "--plain"], 0);
+}
+
+#[test]
 fn client_that_stays_at_a_read_only_replica_fails() {
     let cluster = ["--client=write:1@rm1", "--with=read-only,home", "--retries=1"];
 

@@ -9,7 +9,7 @@ use chinwag_models::{
     history::History,
     model::{ClusterModel, Form, State, in_flight, replica_state},
     own_properties::Property,
-    properties::{AVAILABILITY, CONSISTENCY, QUIESCENCE},
+    properties::{AVAILABILITY, CONSISTENCY, FORGETTING, PROGRESS, QUIESCENCE},
     search::{Obstacle, Outcome, search},
     seeded_bugs::Variant,
     validation::validate,
@@ -21,7 +21,7 @@ use chinwag_proto::{
     node::{Handlers, Input, ReplicaNode, ReplicaState, Steps},
 };
 use stateright::{
-    Expectation,
+    Expectation, Model,
     actor::{LossyNetwork, Network},
 };
 use std::{
@@ -191,6 +191,8 @@ fn each_edit_breaks_its_guarantee() {
     let crashes = Cluster { features: &[Feature::Crashes], ..SESSION };
     let three_retries = Cluster { replicas: 3, clients: &["write:1@rm0"], ..retries };
     let at_home = Cluster { clients: &["write:1@rm0 read@rm0"], ..SESSION };
+    let refused = Cluster { clients: &["write:1@rm1"], features: &[Feature::ReadOnly], ..SESSION };
+    let two_writes = Cluster { clients: &["write:1@rm0 write:2@rm0"], ..SESSION };
     let stranger = Cluster { clients: &["write:1@rm0 write:2@rm1", "read@rm1"], ..SESSION };
 
     for (cluster, edit, guarantee) in [
@@ -208,6 +210,8 @@ fn each_edit_breaks_its_guarantee() {
         (retries, Edit::RetriesOnlyAt(1), AVAILABILITY),
         (three_retries, Edit::RetriesOnlyAt(1), AVAILABILITY),
         (three_retries, Edit::NeverChooses(1), AVAILABILITY),
+        (refused, Edit::InsistsAfterRefusal, PROGRESS),
+        (two_writes, Edit::KeepsIdentifiersAtOne, FORGETTING),
         (stranger, Edit::AnswersWithBlockedUpdates, CONSISTENCY),
     ] {
         for model in each_form(cluster) {
@@ -236,6 +240,26 @@ fn bouncing_that_a_timer_ends_is_no_violation() {
         assert!(matches!(plain, Outcome::Holds), "{edit:?}");
         assert!(matches!(fastest, Outcome::Unfinished(Obstacle::Doubt(_))), "{edit:?}");
     }
+}
+
+#[test]
+fn client_may_leave_a_refused_update_to_its_timer() {
+    let cluster =
+        Cluster { clients: &["write:1@rm1 read@rm1"], features: &[Feature::ReadOnly], ..SESSION };
+
+    for model in each_form(cluster) {
+        assert!(matches!(search(&edited(model, Edit::IgnoresRefusals)).outcome, Outcome::Holds));
+    }
+}
+
+#[test]
+fn large_counts_give_clients_incarnations_beyond_32_bits() {
+    let cluster = Cluster { features: &[Feature::LargeCounts], ..SESSION };
+
+    let start = ClusterModel::new(cluster, Variant::CORRECT).init_states().remove(0);
+
+    let Message::Update(update) = &in_flight(&start).next().unwrap().msg.0 else { panic!() };
+    assert!({ update.id.serial.incarnation } > u32::MAX.into());
 }
 
 #[test]
@@ -293,6 +317,10 @@ enum Edit {
     GossipsAtEverySecondTick,
     SkipsAGossipAtRandom,
     ReturnsPulls,
+    IgnoresRefusals,
+    InsistsAfterRefusal,
+    /// Only rm1 never discards an identifier.
+    KeepsIdentifiersAtOne,
     AnswersWithBlockedUpdates,
     /// The front end retries each request at this replica.
     RetriesOnlyAt(u16),
@@ -307,6 +335,10 @@ impl Steps<Transcript> for Edit {
         state: &mut ReplicaState<Transcript>,
         input: Input<Transcript>,
     ) -> Effects<Transcript> {
+        if *self == Self::KeepsIdentifiersAtOne && node.id.0 == 1 {
+            return Variant::with_bug("never drops identifiers").driver.replica(node, state, input);
+        }
+
         let mut fx = Effects::default();
         let refusal = |id: &_| Message::Refused { id: *id, reason: Refusal::ReadOnly };
         if let Input::Message(sender, message) = &input {
@@ -389,6 +421,17 @@ impl Steps<Transcript> for Edit {
                 Self::AwaitsSecondReply,
                 Input::Message(_, Message::UpdateReply { decided: None, .. }),
             ) => Effects::default(),
+            (Self::IgnoresRefusals, Input::Message(_, Message::Refused { .. })) => {
+                Effects::default()
+            }
+            (
+                Self::InsistsAfterRefusal,
+                input @ Input::Message(Sender::Replica(from), Message::Refused { .. }),
+            ) => {
+                let mut fx = Handlers.client(front_end, state, input);
+                fx.sends[0].0 = Destination::Replica(from);
+                fx
+            }
             (Self::AwaitsSecondAnswer, Input::Message(from, Message::QueryReply { id, .. })) => {
                 let refusal = Message::Refused { id, reason: Refusal::ReadOnly };
                 Handlers.client(front_end, state, Input::Message(from, refusal))

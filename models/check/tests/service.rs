@@ -32,6 +32,7 @@ fn unseen_situation_is_named() {
                       seen    replicas apply concurrent updates in different orders\n  \
                       unseen  two replicas accept the same update\n";
     assert!(text.contains(situations) && text.contains("an unseen situation"), "{text}");
+    assert!(text.contains("No client reads"), "{text}");
 }
 
 #[test]
@@ -53,7 +54,7 @@ fn counterexample_takes_no_detour() {
 
 #[test]
 fn suggested_command_explores_the_counterexample() {
-    let text = register(&["--client=assign:<b>@rm0", "--client=assign:c@rm1"], 1);
+    let text = register(&["--client=assign:<b>@rm0", "--client=assign:$c'@rm1"], 1);
     let command = text.lines().find_map(|line| line.strip_prefix("To see it in a browser: "));
     let command = format!("exec {} --port 0", command.unwrap());
 
@@ -67,6 +68,7 @@ fn suggested_command_explores_the_counterexample() {
     );
     assert!(text.contains("  value                     Register { text: \"<b>\""), "{text}");
     assert!(diagram.contains("Assign(\"&lt;b>\")") && !diagram.contains("<b>"), "{diagram}");
+    assert!(diagram.contains("&lt;equal>") && diagram.contains("$c'"), "{diagram}");
 }
 
 #[test]
@@ -84,6 +86,47 @@ fn each_kind_of_property_is_judged() {
         assert!(right.contains(&format!("  HOLDS   {property}\n")), "{right}");
         assert!(wrong.contains(&format!("  FAILS   {property}\n")), "{wrong}");
     }
+}
+
+#[test]
+fn satisfied_sometimes_does_not_end_the_search() {
+    let text = run(example("register").env("PROPERTY", "one has a").arg("--retries=0"), 0);
+
+    assert!(text.contains("searched the folded form"), "{text}");
+}
+
+#[test]
+fn search_for_situations_admits_its_limit() {
+    let text = register(&["--client=max:a max:b", "--client=max:c max:d", "--steps-max=3000"], 0);
+
+    assert!(text.contains("An unseen situation may still occur"), "{text}");
+}
+
+/// The duplicate that rm1 has made reaches rm0 only once the faults have stopped.
+#[test]
+fn panic_in_a_continuation_has_a_run() {
+    let args = ["--client=clash@rm1", "--with=copies,one-way-links", "--plain", "--replicas=2"];
+
+    let text = register(&args, 1);
+
+    assert!(
+        text.contains("Violated: no handler panics") && text.contains("From here on"),
+        "{text}"
+    );
+}
+
+#[test]
+fn first_message_and_undecodable_one_get_no_pass() {
+    let [first, undecodable] = ["whisper@rm0", "mute@rm0"]
+        .map(|script| register(&["--replicas=1", "--client", script], 3));
+
+    assert!(first.contains("a message changes"), "{first}");
+    assert!(undecodable.contains("cannot be encoded and decoded"), "{undecodable}");
+}
+
+#[test]
+fn counterexample_counts_in_spite_of_the_encoding() {
+    register(&["--client=cache@rm0 assign:a@rm0", "--client=assign:b@rm1"], 1);
 }
 
 #[test]
@@ -129,7 +172,7 @@ fn request_that_the_models_cannot_run_is_refused() {
         let text = register(&["--client", word], 2);
 
         assert!(text.contains(problem), "{text}");
-        assert!(text.ends_with(" check --client \"max:a@rm0\" --client \"max:b@rm1\"\n"), "{text}");
+        assert!(text.ends_with(" are: --client \"max:a@rm0\" --client \"max:b@rm1\"\n"), "{text}");
     }
 }
 
@@ -139,6 +182,6 @@ fn help_has_the_requests_and_the_default_cluster() {
         let text = run(example("add_wins").args(args), 0);
 
         assert!(text.contains("`add:N` and `remove:N`") && text.contains("  restart  "), "{text}");
-        assert!(text.contains("--client \"add:1\" --retries 1\n"), "{text}");
+        assert!(text.contains("--client \"add:1 read\" --retries 1\n"), "{text}");
     }
 }

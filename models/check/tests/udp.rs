@@ -142,14 +142,26 @@ fn own_service_survives_losses_a_kill_and_a_second_process() {
 }
 
 #[test]
-fn request_that_cannot_arrive_is_explained() {
+fn request_that_cannot_arrive_is_refused() {
     let cluster = Cluster::new();
-    let spawn = |words, exit_code| run(example("register").args(cluster.args(words)), exit_code);
 
-    let [invalid, long] = [spawn("fe0 invalid", 2), spawn("fe0 long:70000 --timeout=2", 3)];
+    let [invalid, long] = ["fe0 invalid", "fe0 long:70000"]
+        .map(|words| run(example("register").args(cluster.args(words)), 2));
 
     assert!(invalid.contains("the service refuses `invalid`: it is never valid"), "{invalid}");
-    assert!(long.contains("cannot send the update: it has 70"), "{long}");
+    assert!(long.contains("the limit over UDP is 60000"), "{long}");
+}
+
+#[test]
+fn gossip_with_large_updates_fits_into_datagrams() {
+    let cluster = Cluster::new();
+    let start = |words| Process::spawn(example("register").args(cluster.args(words)));
+    let _rm0 = start("rm0");
+    run(example("register").args(cluster.args("fe0 long:40000@rm0 long:40001@rm0")), 0);
+
+    let rm1 = start("rm1");
+
+    rm1.line_with("} at [2,0,0]");
 }
 
 /// Starts a relay between three actors, which loses the first packet on each link. Returns the `--addresses` of

@@ -2,7 +2,10 @@
 //! selects a property in place of its invariant.
 
 use chinwag_check::{Actor::Replica, Checked, Invariant, Property, replicas};
-use chinwag_proto::service::{AppliedUpdate, Order, Request, Service};
+use chinwag_proto::{
+    causal::ReplicaId,
+    service::{AppliedUpdate, Order, Request, Service},
+};
 use serde::{Deserialize, Serialize};
 use std::{env, process::ExitCode};
 
@@ -20,7 +23,11 @@ enum Op {
     Assign(String),
     Cache,
     Whisper(#[serde(skip)] u8),
+    #[serde(skip_deserializing)]
+    Mute,
     Panic,
+    /// Panics for a duplicate from rm1.
+    Clash,
     Invalid,
     Claim,
 }
@@ -36,8 +43,12 @@ impl Service for Register {
             Op::Assign(text) => self.text = text.clone(),
             Op::Cache => self.cached += 1,
             Op::Panic => panic!("on purpose"),
-            Op::Whisper(_) | Op::Invalid | Op::Claim => {}
+            Op::Whisper(_) | Op::Mute | Op::Clash | Op::Invalid | Op::Claim => {}
         }
+    }
+
+    fn merge_duplicate(&mut self, update: AppliedUpdate<'_, Op>) {
+        assert!(*update.op != Op::Clash || update.ts.get(ReplicaId(1)) == 0, "on purpose");
     }
 
     fn answer(&self, (): &()) -> String {
@@ -65,6 +76,8 @@ impl Checked for Register {
             ("assign", text) => Op::Assign(text.into()),
             ("cache", "") => Op::Cache,
             ("whisper", "") => Op::Whisper(1),
+            ("mute", "") => Op::Mute,
+            ("clash", "") => Op::Clash,
             ("panic", "") => Op::Panic,
             ("invalid", "") => Op::Invalid,
             ("claim", "") => Op::Claim,
@@ -75,7 +88,7 @@ impl Checked for Register {
 
     fn invariants() -> Vec<Invariant<Self>> {
         let invariant = Invariant {
-            name: "equal timestamps, equal values",
+            name: "equal timestamps, <equal> values",
             holds: |a, b| {
                 let (Replica(_, a), Replica(_, b)) = (a, b) else { return true };
                 let (a, b) = (&a.durable, &b.durable);
