@@ -45,6 +45,8 @@ pub(super) struct Connection {
     /// The time of the last input.
     now: Duration,
     attempts: UpdateAttempts,
+    /// The requests that a replica has refused for a reason that ends their retries.
+    refused_finally: BTreeSet<RequestId>,
     codec: Codec,
 }
 
@@ -59,34 +61,6 @@ pub(super) struct UpdateAttempts {
     pub is_checked: bool,
     /// Whether an attempt began although an earlier one had not been refused, as happens after a timeout.
     pub have_overlapped: bool,
-    /// Whether a replica has refused this or any earlier update as outside its deduplication window.
-    has_left_window: bool,
-}
-
-impl UpdateAttempts {
-    /// Notes a message that the session sends or receives.
-    fn note(&mut self, codec: &Codec, bytes: &[u8]) {
-        let Ok((header, Packet::Message(message))) = codec.decode_with_header(bytes) else {
-            return;
-        };
-
-        match message {
-            Message::Update(update) => {
-                if self.id != Some(update.id) {
-                    let has_left_window = self.has_left_window;
-                    *self = Self { id: Some(update.id), has_left_window, ..Self::default() };
-                }
-                self.is_checked |= header.is_checked;
-                self.have_overlapped |= self.refused < self.sent;
-                self.sent += 1;
-            }
-            Message::Refused { id, reason } => {
-                self.refused += u32::from(self.id == Some(id));
-                self.has_left_window |= matches!(reason, Refusal::OutsideWindow { .. });
-            }
-            _ => {}
-        }
-    }
 }
 
 impl Connection {
@@ -165,6 +139,7 @@ impl Connection {
             rejected: None,
             now,
             attempts: UpdateAttempts::default(),
+            refused_finally: BTreeSet::new(),
             codec: config.codec(),
         }
     }
@@ -222,7 +197,7 @@ impl Connection {
             self.session.handle_timeout(self.now);
         }
         while let Some(transmit) = self.session.poll_transmit() {
-            self.attempts.note(&self.codec, &transmit.bytes);
+            self.note(&transmit.bytes);
             cluster.send(self.address, transmit.to, transmit.bytes);
         }
 
@@ -241,8 +216,37 @@ impl Connection {
     fn receive(&mut self, cluster: &mut Replicas) {
         self.now = Duration::from_micros(cluster.now);
         while let Some((from, bytes)) = cluster.receive(self.address) {
-            self.attempts.note(&self.codec, &bytes);
+            self.note(&bytes);
             self.session.handle_message(self.now, Some(from.into()), &bytes);
+        }
+    }
+
+    /// Notes a message that the session sends or receives.
+    fn note(&mut self, bytes: &[u8]) {
+        let Ok((header, Packet::Message(message))) = self.codec.decode_with_header(bytes) else {
+            return;
+        };
+
+        let attempts = &mut self.attempts;
+        match message {
+            Message::Update(update) => {
+                if attempts.id != Some(update.id) {
+                    *attempts = UpdateAttempts { id: Some(update.id), ..UpdateAttempts::default() };
+                }
+                attempts.is_checked |= header.is_checked;
+                attempts.have_overlapped |= attempts.refused < attempts.sent;
+                attempts.sent += 1;
+            }
+            Message::Refused { id, reason } => {
+                attempts.refused += u32::from(attempts.id == Some(id));
+                if matches!(
+                    reason,
+                    Refusal::ServiceFailed | Refusal::Invalid | Refusal::OutsideWindow { .. }
+                ) {
+                    self.refused_finally.insert(id);
+                }
+            }
+            _ => {}
         }
     }
 
@@ -267,9 +271,11 @@ impl Connection {
         self.attempts
     }
 
-    /// Returns whether a replica has ever refused an update as outside its deduplication window.
-    pub fn has_left_window(&self) -> bool {
-        self.attempts.has_left_window
+    /// Returns whether later requests may overtake this update, because it has got one of the refusals that
+    /// [`ClientError::OutcomeUnknown`] lists. If another copy was lost, no retry could ever show that the
+    /// update has no effect, so the session would wait forever.
+    pub fn may_overtake(&self, id: RequestId) -> bool {
+        self.refused_finally.contains(&id)
     }
 
     pub fn is_idle(&self) -> bool {

@@ -18,7 +18,7 @@ use chinwag_node::{
     client::{ClientError, Completion, Operation, OperationId, Output},
     protocol::ErasedQuery,
 };
-use chinwag_proto::node::Limits;
+use chinwag_proto::{causal::RequestId, node::Limits};
 use std::collections::BTreeMap;
 
 /// The possible pauses between two bursts, in milliseconds.
@@ -59,8 +59,8 @@ struct History {
     loss_count: u64,
     /// The updates that were acknowledged, or that an answer has shown.
     known: Tags,
-    /// The causal updates that have ended with an unknown outcome.
-    undecided: Tags,
+    /// The tags of the causal updates that have ended with an unknown outcome.
+    undecided: BTreeMap<RequestId, u32>,
 }
 
 /// An open request.
@@ -194,10 +194,7 @@ impl Tasks {
             (Body::Query(query), Ok(Output::Answer { answer, .. })) => {
                 let answer = answer.into_typed::<First>();
                 oracle.check_answer(query, &answer, &before.known);
-                // The session stops waiting for an update that has become too old to be retried.
-                if !self.connection.has_left_window() {
-                    oracle.on_overtaken(&before.undecided.without(&answer.applied));
-                }
+                oracle.on_overtaken(&self.awaited(&before).without(&answer.applied));
                 learnt.known = answer.applied;
             }
             (Body::Flush, Ok(Output::Done)) => {}
@@ -207,8 +204,11 @@ impl Tasks {
             (Body::Update(entry), Err(error)) if error.had_no_effect() => {
                 oracle.on_refused(entry.tag);
             }
-            (Body::Update(entry), Err(ClientError::OutcomeUnknown { is_ordered: false, .. })) => {
-                learnt.undecided.add(entry.tag);
+            (
+                Body::Update(entry),
+                Err(ClientError::OutcomeUnknown { id, is_ordered: false, .. }),
+            ) => {
+                learnt.undecided.insert(id, entry.tag);
             }
             (_, Err(_)) => {}
         }
@@ -216,8 +216,19 @@ impl Tasks {
         self.notice_loss();
         if before.loss_count == self.history.loss_count {
             self.history.known.merge(&learnt.known);
-            self.history.undecided.merge(&learnt.undecided);
+            self.history.undecided.extend(learnt.undecided);
         }
+    }
+
+    /// Returns the updates with an unknown outcome for which a request with this history has to wait.
+    fn awaited(&self, before: &History) -> Tags {
+        let mut awaited = Tags::default();
+        for (&id, &tag) in &before.undecided {
+            if !self.connection.may_overtake(id) {
+                awaited.add(tag);
+            }
+        }
+        awaited
     }
 
     /// Forgets the history if the session has started over, because it keeps none of its earlier promises.
