@@ -345,6 +345,32 @@ fn session_continues_after_a_panic_with_unknown_outcome() {
 }
 
 #[test]
+fn update_whose_copies_all_panic_has_no_effect() {
+    let cluster = Cluster::new(2);
+    cluster.cluster().plan.settings.copies = 2;
+    cluster.set_client_delays([1, 5]);
+
+    let failed = cluster.any_client().update(Op::Add(300));
+
+    assert_eq!(refusal(failed), Refusal::ServiceFailed);
+}
+
+#[test]
+fn panic_for_one_copy_awaits_the_other() {
+    let cluster = Cluster::new(2);
+    cluster.set_client_delays([1, 5]);
+    cluster.isolate(&[0]);
+    cluster.client_of(0, TIMEOUT).update(Op::Add(200)).unwrap();
+    cluster.cluster().plan.settings.copies = 2;
+    let mut client = cluster.any_client();
+
+    // The sum overflows only at rm0, which answers first.
+    client.update(Op::Add(100)).unwrap();
+
+    assert_eq!(client.query(1).unwrap(), 100);
+}
+
+#[test]
 fn panic_is_not_reported_as_a_missing_dependency() {
     let cluster = Cluster::new(2);
     cluster.isolate(&[0]);

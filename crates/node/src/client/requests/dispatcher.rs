@@ -680,8 +680,13 @@ impl Dispatcher {
         reason: Refusal,
     ) {
         let has_no_owner = self.has_no_owner(id.serial.number);
+        let is_query = self.is_query(id.serial.number);
         // A query is refused only for an overdue value, and a replica without a quorum may have removed that.
-        let needs_quorum = reason == Refusal::NoQuorum && !self.is_query(id.serial.number);
+        let needs_quorum = reason == Refusal::NoQuorum && !is_query;
+        // The service refuses an update, or panics on it, in the state of one replica. Another replica may
+        // store its copy, and later requests must then depend on it.
+        let may_differ_elsewhere =
+            reason == Refusal::Invalid || (reason == Refusal::ServiceFailed && !is_query);
         let Some(attempts) = self.attempts_mut(id) else { return };
         debug!(%id, peer = cx.replicas.address(replica).map(display), ?reason, "a replica refused a request");
         attempts.on_refusal(replica, reason);
@@ -697,7 +702,7 @@ impl Dispatcher {
             cx.replicas.request_dependency_check();
         } else if has_no_owner && attempts.is_refused_permanently() {
             self.stop_retrying(cx, id);
-        } else if reason == Refusal::Invalid || attempts.awaits_other_copies() {
+        } else if may_differ_elsewhere || attempts.awaits_other_copies() {
             attempts.await_other_copies(cx.now + copies_awaited_for(cx));
         } else if needs_quorum && !attempts.may_be_recorded() {
             // So far the update is certain to have no effect. A copy to a silent member would spoil that.
