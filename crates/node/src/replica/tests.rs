@@ -98,6 +98,30 @@ fn updates_wait_for_a_slow_checkpoint_but_queries_do_not() {
 }
 
 #[test]
+fn any_input_or_queued_output_needs_a_commit() {
+    let causes: [(&str, fn(&mut Host)); _] = [
+        ("tick", |host| host.handle_input(MS, Input::Tick).unwrap()),
+        ("message without a reply", |host| {
+            let bytes = config().codec.encode(Sender::Replica(PEER), &Packet::Stopped).unwrap();
+            host.handle_input(MS, Input::Message { from: address(1).into(), bytes: &bytes })
+                .unwrap();
+        }),
+        ("output without an input", |host| host.cx.outbox.queue_packet(PEER, Packet::Stopped)),
+    ];
+
+    for (case, cause) in causes {
+        let mut host = open(config(), TestStorage::default());
+        assert!(host.needs_commit(), "the start needs a commit");
+        host.commit(MS).unwrap();
+        let before = host.needs_commit();
+
+        cause(&mut host);
+
+        assert_eq!((before, host.needs_commit()), (false, true), "{case}");
+    }
+}
+
+#[test]
 fn pulls_of_one_peer_and_batch_share_an_answer_unless_the_log_grows() {
     let members = Membership::new(3);
     let codec = Codec::new(ClusterId(7), members, COUNTER);

@@ -107,6 +107,11 @@ impl FairQueue {
         self.lanes.iter_mut().find(|queue| queue.lane == lane)?.messages.remove(index)
     }
 
+    /// Returns the number of messages in all lanes.
+    pub fn len(&self) -> usize {
+        self.lanes.iter().map(|queue| queue.messages.len()).sum()
+    }
+
     /// Returns whether no message waits.
     pub fn is_empty(&self) -> bool {
         self.lanes.iter().all(|queue| queue.messages.is_empty())

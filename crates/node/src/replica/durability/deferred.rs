@@ -60,6 +60,11 @@ impl Deferred {
         self.unopened_until
     }
 
+    /// Returns the number of unopened fragments.
+    pub fn unopened_count(&self) -> usize {
+        if self.unopened_until.is_some() { self.messages.len() } else { 0 }
+    }
+
     /// Makes the unopened fragments due.
     pub fn open(&mut self) {
         self.unopened_until = None;

@@ -87,6 +87,11 @@ impl Outbox {
 
     // ---- queueing ----
 
+    /// Returns whether no output of any kind is queued.
+    pub fn is_empty(&self) -> bool {
+        self.messages.is_empty() && self.packets.is_empty() && self.addressed.is_empty()
+    }
+
     /// Returns the queued messages of the protocol.
     pub fn messages(&self) -> &[(Destination, Message)] {
         &self.messages
