@@ -33,6 +33,7 @@ macro_rules! features {
 
 features! {
     Heartbeat: "heartbeats that replicas received",
+    SkippedCommit: "steps that needed no commit",
     LostPeer: "reports of peers that heartbeats do not reach",
     LongDelay: "ordinary delays above half a second",
     Connection: "messages on connections",

@@ -243,6 +243,13 @@ fn refusal_of_a_catch_up_is_not_shared() {
     assert_passes_with(&plan, &[Feature::Restore, Feature::LostSession]);
 }
 
+#[test]
+fn host_skips_the_commit_for_unopened_fragments() {
+    let plan = plan("shared_clients 2\nbatch 0\nack_replicas 1");
+
+    assert_passes_with(&plan, &[Feature::SkippedCommit]);
+}
+
 /// This plan also fails if a flush releases the held requests.
 #[test]
 fn held_request_waits_for_an_update_with_an_unknown_outcome() {

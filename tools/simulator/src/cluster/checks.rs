@@ -53,6 +53,15 @@ impl<C: Checker> Cluster<C> {
         unreadable
     }
 
+    /// Checks that a step without a commit has only put its messages aside. Otherwise their effects would
+    /// wait for the next timer, which the other checks would take for a delay in the network.
+    pub(super) fn check_skipped_commit(&mut self, id: ReplicaId) {
+        self.counts.add(Feature::SkippedCommit);
+        if self.nodes[id.index()].messages.lock().handled > 0 {
+            self.fail("a host that has handled a packet needs a commit");
+        }
+    }
+
     /// Checks that the records of a step's replies have left before these, as long as nothing has failed.
     fn check_replies(&mut self, id: ReplicaId, sent: &[(Destination, Message)]) {
         let settings = &self.plan.settings;

@@ -70,6 +70,7 @@ impl<C: Checker> Cluster<C> {
             Fault::Stop { .. } => {
                 let time = node.time(now);
                 node.host.as_mut().expect("the replica is up").begin_stop(time);
+                node.wake_at = time;
                 self.schedule_step(id, now);
             }
             Fault::CrashStart { at_operation, .. } => {

@@ -463,7 +463,7 @@ impl<C: Checker> Cluster<C> {
     }
 
     /// Does one round of the real server's event loop: handles the waiting messages, checks the timers, and
-    /// commits once.
+    /// commits once. Before the host's deadline, messages that need no commit get neither of the last two.
     fn step(&mut self, id: ReplicaId) {
         let now = self.now;
         let node = &self.nodes[id.index()];
@@ -504,6 +504,7 @@ impl<C: Checker> Cluster<C> {
 
         let bug = self.config.bug;
         let codec = self.codec;
+        let mut skips_commit = false;
         let handle = || {
             update_addresses(host, &mut node.known_members);
             for Queued { from, bytes, .. } in &inputs {
@@ -511,6 +512,12 @@ impl<C: Checker> Cluster<C> {
                     host.handle_input(time, Input::Message { from: *from, bytes })?;
                 }
             }
+
+            skips_commit = !inputs.is_empty() && !host.needs_commit() && time < node.wake_at;
+            if skips_commit {
+                return Ok(Output { wake_at: node.wake_at, ..Output::default() });
+            }
+
             host.measure_links(time, &links);
             if !matches!(bug, Some(SimulatedBug::Host(HostBug::NoTimers))) {
                 host.handle_input(time, Input::Tick)?;
@@ -530,6 +537,9 @@ impl<C: Checker> Cluster<C> {
 
         self.counts.steps += 1;
         self.counts.batched += u64::from(inputs.len() > 1);
+        if skips_commit {
+            self.check_skipped_commit(id);
+        }
         let has_ended = !matches!(result, Ok(Output { exit: None, .. }));
         let unreadable = self.on_step(id, has_ended);
         self.counts.unreadable += unreadable;
@@ -555,6 +565,7 @@ impl<C: Checker> Cluster<C> {
                     }
                 }
 
+                self.nodes[id.index()].wake_at = output.wake_at;
                 let wake = self.nodes[id.index()].virtual_time_at(now, output.wake_at);
                 // Wait at least a microsecond, because time would stand still if the host kept asking to be
                 // woken immediately.

@@ -63,6 +63,8 @@ pub struct Messages {
     pub received: Vec<(Sender, Message)>,
     /// Messages that the replica sent.
     pub sent: Vec<(Destination, Message)>,
+    /// The number of packets of any kind that it handled.
+    pub handled: u64,
     /// The number of messages that it dropped because they were unreadable.
     pub unreadable: u64,
     /// The features that it used.
@@ -83,6 +85,7 @@ impl Observer for MessageObserver {
     }
 
     fn packet_received(&mut self, kind: &'static str, _bytes: usize) {
+        self.0.lock().handled += 1;
         if kind == HEARTBEAT {
             self.0.lock().features.push(Feature::Heartbeat);
         }
@@ -325,6 +328,8 @@ pub struct Node {
     pub suspect: Option<Suspect>,
     /// The time of the next step on the clock of the run. `None` if no step is scheduled.
     pub due: Option<u64>,
+    /// The deadline that the host has named in its last commit, on its own clock.
+    pub wake_at: Duration,
     /// The replica does nothing before this time.
     pub idle_until: u64,
     /// For a slow machine: the duration of each step in milliseconds, and the time at which the slowness
@@ -380,6 +385,7 @@ impl Node {
             inbox: VecDeque::new(),
             suspect: None,
             due: None,
+            wake_at: Duration::ZERO,
             idle_until: 0,
             slow: (0, 0),
             meter: DelayMeter::default(),
@@ -446,6 +452,7 @@ impl Node {
         self.inbox.clear();
         self.meter = DelayMeter::default();
         self.due = None;
+        self.wake_at = Duration::ZERO;
         self.slow = (0, 0);
         self.may_stop = disk.disk.fails_at.is_some();
         // Each process has its own monotonic clock, which begins at zero.
