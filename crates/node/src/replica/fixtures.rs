@@ -88,6 +88,7 @@ pub(super) fn from_client(now: Duration, client: ClientId) -> Envelope<'static> 
         header: header(Sender::FrontEnd(client)),
         from: address(9).into(),
         bytes: &[0; 40],
+        waited_for: None,
     }
 }
 

@@ -75,30 +75,22 @@ impl Host {
         match self.admission.check(&mut self.cx, &candidate, &self.lifecycle)? {
             Decision::Accept => self.accept(envelope, message)?,
             Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
-            Decision::Hold => self.pull_dependencies(&message),
+            Decision::Hold => self.hold(envelope, message),
             Decision::Drop(reason) => return Ok(Some(reason)),
         }
         Ok(None)
     }
 
-    /// Asks the peers for the records on which a held update depends.
-    fn pull_dependencies(&mut self, message: &Message) {
-        let Message::Update(Update { prev, .. }) = message else { return };
-        self.peers.on_dependencies(prev, self.cx.machine.durable().replica_ts());
+    /// Holds an update, and asks the peers for the records on which it depends.
+    fn hold(&mut self, envelope: Envelope<'_>, message: Message) {
+        let Message::Update(update) = message else { unreachable!("only updates are held") };
+        self.peers.on_dependencies(&update.prev, self.cx.machine.durable().replica_ts());
 
         let mut fx = Effects::default();
-        self.cx.machine.node().pull_for(self.cx.machine.state(), prev, &mut fx);
+        self.cx.machine.node().pull_for(self.cx.machine.state(), &update.prev, &mut fx);
         self.cx.outbox.messages_mut().append(&mut fx.sends);
-    }
 
-    /// Handles the held updates again whose dependencies are applied, or whose time is over.
-    pub(super) fn release_held(&mut self) -> Result<(), HostError> {
-        while let Some((from, bytes)) =
-            self.admission.held.release(self.cx.now, self.cx.machine.durable().value_ts())
-        {
-            self.on_bytes(from, &bytes, /* was_deferred */ false)?;
-        }
-        Ok(())
+        self.admission.held.hold(envelope, update, self.cx.outbox.codec().membership);
     }
 
     /// Returns whether this batch already sends records to `peer`, and none has been added to the log since.
@@ -184,8 +176,13 @@ impl Host {
             else {
                 continue;
             };
-            let envelope =
-                Envelope { now, header: &header, from: early.from.into(), bytes: &early.bytes };
+            let envelope = Envelope {
+                now,
+                header: &header,
+                from: early.from.into(),
+                bytes: &early.bytes,
+                waited_for: None,
+            };
 
             // Check the peer's history again, because we lacked the records to compare its digests with the
             // first time.

@@ -98,6 +98,29 @@ fn updates_wait_for_a_slow_checkpoint_but_queries_do_not() {
 }
 
 #[test]
+fn key_revoked_during_a_wait_permits_no_update() {
+    let config = HostConfig { checkpoint_bytes_min: 1, ..config() };
+    let codec = config.codec;
+    let mut host = Host::open(config, TestStorage::default(), Counters::default(), MS).unwrap();
+    host.storage_mut::<TestStorage>().is_slow = true;
+    let from = Address { key: SenderKey { id: 2, role: KeyRole::Client }, ..address(9).into() };
+    for number in 0..3 {
+        let update = Update { id: RequestId::in_model(1, number), ..update(1, 0) };
+        let bytes = codec.encode_message(Sender::FrontEnd(ClientId(1)), &Message::Update(update));
+        host.handle(MS, Input::Message { from, bytes: &bytes.unwrap() }).unwrap();
+    }
+    assert!(host.deferred.is_due(), "the last update waits for the checkpoint");
+
+    host.configuration.settings.revoked.insert(2);
+    host.storage_mut::<TestStorage>().is_slow = false;
+    host.commit(MS).unwrap();
+    host.handle(MS, Input::Tick).unwrap();
+
+    assert_eq!(host.status().value_ts.get(ReplicaId(0)), 2);
+    assert_eq!(host.observer::<Counters>().dropped[&DropReason::NotPermitted], 1);
+}
+
+#[test]
 fn any_input_or_queued_output_needs_a_commit() {
     let causes: [(&str, fn(&mut Host)); _] = [
         ("tick", |host| host.handle_input(MS, Input::Tick).unwrap()),

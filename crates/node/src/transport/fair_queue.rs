@@ -2,7 +2,7 @@
 
 use super::Address;
 use crate::wire::payload::is_gossip;
-use std::{collections::VecDeque, net::SocketAddr, time::Duration};
+use std::{borrow::Borrow, collections::VecDeque, net::SocketAddr, time::Duration};
 
 /// The messages that keep their order, and share one part of the receiver's time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,24 +42,31 @@ pub struct Queued {
 }
 
 /// Gives each [`Lane`] with waiting messages an equal share of the bytes, so that no message waits for the
-/// backlog of another lane.
-#[derive(Debug, Default)]
-pub struct FairQueue {
-    lanes: Vec<LaneQueue>,
+/// backlog of another lane. `T` is a message, with anything else that the queue's owner keeps about it.
+#[derive(Debug)]
+pub struct FairQueue<T = Queued> {
+    lanes: Vec<LaneQueue<T>>,
 }
 
 #[derive(Debug)]
-struct LaneQueue {
+struct LaneQueue<T> {
     lane: Lane,
-    messages: VecDeque<Queued>,
+    messages: VecDeque<T>,
     /// By how many bytes this lane is ahead of the one that was served least.
     lead_bytes: usize,
 }
 
-impl FairQueue {
+impl<T> Default for FairQueue<T> {
+    fn default() -> Self {
+        Self { lanes: Vec::new() }
+    }
+}
+
+impl<T: Borrow<Queued>> FairQueue<T> {
     /// Adds a message to the end of its lane.
-    pub fn push(&mut self, message: Queued) {
-        let lane = Lane::of(message.from, &message.bytes);
+    pub fn push(&mut self, message: T) {
+        let Queued { from, bytes, .. } = message.borrow();
+        let lane = Lane::of(*from, bytes);
         if let Some(queue) = self.lanes.iter_mut().find(|queue| queue.lane == lane) {
             return queue.messages.push_back(message);
         }
@@ -71,14 +78,14 @@ impl FairQueue {
     }
 
     /// Takes the oldest message of the lane that has been served the fewest bytes.
-    pub fn pop(&mut self) -> Option<Queued> {
+    pub fn pop(&mut self) -> Option<T> {
         let waiting = self.lanes.iter_mut().filter(|queue| !queue.messages.is_empty());
         let next = waiting.min_by_key(|queue| queue.lead_bytes)?;
         let message = next.messages.pop_front()?;
 
         // An empty lane saves up no share, because its lead never falls below zero.
         let least = next.lead_bytes;
-        next.lead_bytes += message.bytes.len();
+        next.lead_bytes += message.borrow().bytes.len();
         for queue in &mut self.lanes {
             queue.lead_bytes = queue.lead_bytes.saturating_sub(least);
         }
@@ -87,23 +94,25 @@ impl FairQueue {
 
     /// Takes a replica's message of at most this many bytes out of turn, and does not count it towards its
     /// lane's share. Each lane keeps its order, and gossip comes last.
-    pub fn pop_from_peer(&mut self, bytes_max: usize) -> Option<Queued> {
-        let fits = |message: &Queued| message.bytes.len() <= bytes_max;
+    pub fn pop_from_peer(&mut self, bytes_max: usize) -> Option<T> {
+        let fits = |message: &T| message.borrow().bytes.len() <= bytes_max;
         let candidates = self.lanes.iter_mut().filter(|queue| {
             queue.lane != Lane::Clients && queue.messages.front().is_some_and(fits)
         });
-        let rank = |queue: &LaneQueue| (queue.lane != Lane::Replicas, queue.messages[0].since);
+        let rank =
+            |queue: &LaneQueue<T>| (queue.lane != Lane::Replicas, queue.messages[0].borrow().since);
         candidates.min_by_key(|queue| rank(queue))?.messages.pop_front()
     }
 
     /// Returns the messages of a lane, oldest first.
     pub fn lane(&self, lane: Lane) -> impl Iterator<Item = &Queued> {
-        self.lanes.iter().filter(move |queue| queue.lane == lane).flat_map(|queue| &queue.messages)
+        let queues = self.lanes.iter().filter(move |queue| queue.lane == lane);
+        queues.flat_map(|queue| &queue.messages).map(T::borrow)
     }
 
     /// Takes the message with this index in its lane out of turn, and does not count it towards the lane's
     /// share.
-    pub fn remove(&mut self, lane: Lane, index: usize) -> Option<Queued> {
+    pub fn remove(&mut self, lane: Lane, index: usize) -> Option<T> {
         self.lanes.iter_mut().find(|queue| queue.lane == lane)?.messages.remove(index)
     }
 

@@ -4,8 +4,15 @@
 //! Nothing of a held update is recorded, so to the protocol it is delayed in the network. Each copy is held
 //! and answered by itself, because a client counts the refusals to learn that its update has no effect.
 
-use crate::transport::Address;
-use chinwag_proto::causal::{RequestId, Timestamp};
+use crate::{
+    protocol::{Message, Update},
+    replica::{
+        Envelope,
+        wait::{Wait, WaitingMessage},
+    },
+    wire::Packet,
+};
+use chinwag_proto::{causal::Timestamp, membership::Membership};
 use std::{collections::VecDeque, time::Duration};
 
 /// How long a copy is held. It is then refused, so that its client does not end with an unknown outcome. The
@@ -23,44 +30,32 @@ const BYTES_MAX: usize = 32 << 20;
 pub(in crate::replica) struct HeldUpdates {
     copies: VecDeque<HeldCopy>,
     bytes: usize,
-    /// The update whose copy has just run out of time, and must not be held again.
-    overdue: Option<RequestId>,
 }
 
 #[derive(Debug)]
 struct HeldCopy {
-    id: RequestId,
     prev: Timestamp,
     until: Duration,
-    from: Address,
-    bytes: Vec<u8>,
+    message: WaitingMessage,
 }
 
 impl HeldUpdates {
-    /// Holds the message of an update. Returns false if there is no room, or if it was held long enough.
-    pub fn hold(
-        &mut self,
-        now: Duration,
-        id: RequestId,
-        prev: &Timestamp,
-        from: Address,
-        bytes: &[u8],
-    ) -> bool {
+    /// Returns whether there is room for the copy in this envelope, and it has not just been released.
+    pub fn may_hold(&self, envelope: Envelope<'_>) -> bool {
         let has_room = self.copies.len() < COPIES_MAX && self.bytes < BYTES_MAX;
-        if !has_room || self.overdue == Some(id) {
-            return false;
-        }
+        has_room && envelope.waited_for != Some(Wait::Dependencies)
+    }
 
-        self.bytes += bytes.len();
-        let until = now + HELD_FOR;
-        self.copies.push_back(HeldCopy {
-            id,
-            prev: prev.clone(),
-            until,
-            from,
-            bytes: bytes.into(),
-        });
-        true
+    /// Holds a copy of an update. Ask [`HeldUpdates::may_hold`] first.
+    pub fn hold(&mut self, envelope: Envelope<'_>, update: Update, membership: Membership) {
+        assert!(self.may_hold(envelope), "a copy would be held without room, or forever");
+
+        self.bytes += envelope.bytes.len();
+        let prev = update.prev.clone();
+        let packet = Packet::Message(Message::Update(update));
+        let message =
+            WaitingMessage::new(Wait::Dependencies, envelope, packet, membership, self.bytes);
+        self.copies.push_back(HeldCopy { prev, until: envelope.now + HELD_FOR, message });
     }
 
     pub fn is_empty(&self) -> bool {
@@ -75,28 +70,33 @@ impl HeldUpdates {
         self.copies.front().map(|copy| copy.until)
     }
 
-    /// Returns the next message that the host must handle again, with its sender. Call this until it returns
-    /// `None`.
-    pub fn release(&mut self, now: Duration, applied: &Timestamp) -> Option<(Address, Vec<u8>)> {
-        self.overdue = None;
+    /// Returns the next copy whose dependencies are `applied`, or whose time is over.
+    pub fn release(&mut self, now: Duration, applied: &Timestamp) -> Option<WaitingMessage> {
         let is_due = |copy: &HeldCopy| now >= copy.until || applied.covers(&copy.prev);
         let copy = self.copies.remove(self.copies.iter().position(is_due)?)?;
 
-        self.bytes -= copy.bytes.len();
-        self.overdue = Some(copy.id);
-        Some((copy.from, copy.bytes))
+        self.bytes -= copy.message.bytes().len();
+        Some(copy.message)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::net::SocketAddr;
+    use crate::replica::fixtures::{MEMBERS, from_client, update};
+    use chinwag_proto::causal::ClientId;
 
     fn hold(held: &mut HeldUpdates, count: u64, bytes: &[u8]) -> bool {
-        let from = SocketAddr::from(([10, 0, 0, 1], 1)).into();
-        let prev = Timestamp::from_iter([count]);
-        held.hold(Duration::ZERO, RequestId::in_model(0, count), &prev, from, bytes)
+        let envelope = Envelope { bytes, ..from_client(Duration::ZERO, ClientId(1)) };
+        let may_hold = held.may_hold(envelope);
+        if may_hold {
+            held.hold(
+                envelope,
+                Update { prev: Timestamp::from_iter([count]), ..update(1, 0) },
+                MEMBERS,
+            );
+        }
+        may_hold
     }
 
     #[test]
@@ -106,7 +106,10 @@ mod tests {
         let applied = Timestamp::from_iter([1]);
 
         let released = [Duration::ZERO, Duration::ZERO, HELD_FOR].map(|now| {
-            (held.deadline(now, &applied), held.release(now, &applied).map(|(_, bytes)| bytes))
+            (
+                held.deadline(now, &applied),
+                held.release(now, &applied).map(|copy| copy.bytes().to_vec()),
+            )
         });
 
         let [early, late] = [b"early".to_vec(), b"late".to_vec()].map(Some);
@@ -114,8 +117,17 @@ mod tests {
             released,
             [(Some(Duration::ZERO), early), (Some(HELD_FOR), None), (Some(HELD_FOR), late)]
         );
-        assert!(!hold(&mut held, 2, b"late"), "an overdue copy is not held again");
-        assert!(held.release(HELD_FOR, &applied).is_none() && hold(&mut held, 2, b"its retry"));
+    }
+
+    #[test]
+    fn released_copy_is_not_held_again() {
+        let held = HeldUpdates::default();
+        let envelope = from_client(Duration::ZERO, ClientId(1));
+
+        let may_hold = [None, Some(Wait::Checkpoint), Some(Wait::Dependencies)]
+            .map(|waited_for| held.may_hold(Envelope { waited_for, ..envelope }));
+
+        assert_eq!(may_hold, [true, true, false]);
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub(super) enum Decision {
     Accept,
     /// The client of this request gets a refusal.
     Refuse(RequestId, Denial),
-    /// The update is among the [`HeldUpdates`], and the host must pull its dependencies.
+    /// The host must add the update to the [`HeldUpdates`], and pull its dependencies.
     Hold,
     /// The message counts as lost.
     Drop(DropReason),
@@ -188,15 +188,14 @@ impl Admission {
 
     /// Asks the service whether an update may be recorded. Returns `None` if so.
     fn ask_service(
-        &mut self,
+        &self,
         machine: &StateMachine,
         envelope: Envelope<'_>,
         update: &Update,
     ) -> Option<Decision> {
-        let Envelope { now, from, bytes, .. } = envelope;
         let reason = match machine.node().admits(machine.durable(), update) {
             Ok(Admittance::Yes) => return None,
-            Ok(Admittance::Wait) if self.held.hold(now, update.id, &update.prev, from, bytes) => {
+            Ok(Admittance::Wait) if self.held.may_hold(envelope) => {
                 return Some(Decision::Hold);
             }
             Ok(Admittance::Wait) => Refusal::MissingDependency,

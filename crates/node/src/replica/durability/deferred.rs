@@ -3,7 +3,15 @@
 //!
 //! The unopened fragments of `replica/prompt.rs` wait in the same queue.
 
-use crate::transport::{Address, FairQueue, Lane, Queued};
+use crate::{
+    replica::{
+        Envelope,
+        wait::{Wait, WaitingMessage},
+    },
+    transport::{FairQueue, Lane},
+    wire::Packet,
+};
+use chinwag_proto::membership::Membership;
 use std::time::Duration;
 
 /// Once the held messages have reached this size in bytes, further messages are dropped.
@@ -20,40 +28,41 @@ const OVERHEAD_BYTES: usize = 128;
 /// it.
 #[derive(Debug, Default)]
 pub(crate) struct Deferred {
-    messages: FairQueue,
+    messages: FairQueue<WaitingMessage>,
     bytes: usize,
     /// When the messages are due, if all of them are unopened fragments.
     unopened_until: Option<Duration>,
 }
 
 impl Deferred {
-    /// Holds a message. Returns false if there is no room for it.
-    pub fn push(&mut self, now: Duration, from: Address, message: &[u8]) -> bool {
-        self.unopened_until = None;
+    /// Holds a message until checkpoints have caught up. Returns false if there is no room for it.
+    pub fn push(&mut self, envelope: Envelope<'_>, packet: Packet, membership: Membership) -> bool {
+        assert!(self.unopened_until.is_none(), "a message would wait for unopened fragments");
+
         let has_room = self.bytes < DEFERRED_BYTES_MAX;
         if has_room {
-            self.bytes += OVERHEAD_BYTES + message.len();
-            self.messages.push(Queued { from, bytes: message.to_vec(), since: now });
+            self.enqueue(Wait::Checkpoint, envelope, packet, membership);
         }
         has_room
     }
 
-    /// Holds a fragment for at most `wait`. Returns false if it is too large, or if other messages are due.
+    /// Returns whether a fragment can stay unopened: it is not too large, and no other message is due.
+    pub fn takes_unopened(&self, fragment: &[u8]) -> bool {
+        !self.is_due() && self.bytes + OVERHEAD_BYTES + fragment.len() <= BATCH_BYTES
+    }
+
+    /// Holds a fragment for at most `wait`. Ask [`Deferred::takes_unopened`] first.
     pub fn push_unopened(
         &mut self,
-        now: Duration,
-        from: Address,
-        fragment: &[u8],
+        envelope: Envelope<'_>,
+        fragment: Packet,
+        membership: Membership,
         wait: Duration,
-    ) -> bool {
-        let until = self.unopened_until.unwrap_or(now + wait);
-        let is_held = !self.is_due()
-            && self.bytes + OVERHEAD_BYTES + fragment.len() <= BATCH_BYTES
-            && self.push(now, from, fragment);
-        if is_held {
-            self.unopened_until = Some(until);
-        }
-        is_held
+    ) {
+        assert!(self.takes_unopened(envelope.bytes), "the queue cannot leave a fragment unopened");
+
+        self.unopened_until.get_or_insert(envelope.now + wait);
+        self.enqueue(Wait::Sync, envelope, fragment, membership);
     }
 
     pub fn unopened_until(&self) -> Option<Duration> {
@@ -76,14 +85,14 @@ impl Deferred {
     }
 
     /// Returns the next message that is due.
-    pub fn pop(&mut self) -> Option<(Address, Vec<u8>)> {
+    pub fn pop(&mut self) -> Option<WaitingMessage> {
         if !self.is_due() {
             return None;
         }
-        let Queued { from, bytes, .. } = self.messages.pop()?;
-        self.bytes -= OVERHEAD_BYTES + bytes.len();
+        let message = self.messages.pop()?;
+        self.bytes -= OVERHEAD_BYTES + message.bytes().len();
         assert_eq!(self.is_empty(), self.bytes == 0, "the size of the held messages is miscounted");
-        Some((from, bytes))
+        Some(message)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -94,5 +103,16 @@ impl Deferred {
     pub fn longest_wait(&self, now: Duration) -> Duration {
         let oldest = self.messages.lane(Lane::Clients).next();
         oldest.map_or(Duration::ZERO, |oldest| now.saturating_sub(oldest.since))
+    }
+
+    fn enqueue(
+        &mut self,
+        reason: Wait,
+        envelope: Envelope<'_>,
+        packet: Packet,
+        membership: Membership,
+    ) {
+        self.bytes += OVERHEAD_BYTES + envelope.bytes.len();
+        self.messages.push(WaitingMessage::new(reason, envelope, packet, membership, self.bytes));
     }
 }

@@ -427,8 +427,13 @@ mod tests {
         header.instance = InstanceId { directory: 7, process: 2 };
 
         for ms in 0..1_000 {
-            let envelope =
-                Envelope { now: ms * MS, header: &header, from: address(2).into(), bytes: &[] };
+            let envelope = Envelope {
+                now: ms * MS,
+                header: &header,
+                from: address(2).into(),
+                bytes: &[],
+                waited_for: None,
+            };
             let arrival = Arrival::new(envelope, PEER, &packet);
             let dropped = peers.verify_identity(&mut parts, &arrival, &mut lifecycle);
             assert_eq!(dropped.unwrap(), Some(DropReason::Unconfirmed));

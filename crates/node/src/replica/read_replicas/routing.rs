@@ -76,7 +76,7 @@ impl Host {
                 read_replica.following.check_answer(&mut self.cx, &mut self.installer, *answer)
         {
             self.on_followed_gossip(
-                Envelope { now, header: &header, from, bytes: &bytes },
+                Envelope { now, header: &header, from, bytes: &bytes, waited_for: None },
                 gossip,
             )?;
         }

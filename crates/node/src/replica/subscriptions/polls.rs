@@ -374,6 +374,7 @@ mod tests {
             header: crate::replica::fixtures::header(sender),
             from,
             bytes: &[],
+            waited_for: None,
         };
 
         let polls = &mut replica.subscribers.polls;
