@@ -100,6 +100,7 @@ fn wrong_member_is_found_and_replaced() {
     let alarm = "chinwag_peer_value_differs{peer=\"rm0\"} 1";
     wait_until("the metric shows the alarm", || page(pages, "/metrics").contains(alarm));
     expect(&cluster, &["doctor"], 1, "rm1: an audit has found another value on rm0, rm2");
+    expect(&cluster, &["backup", "--replica", "1", "rm1.backup"], 0, "rm1.backup");
 
     expect(&cluster, &["remove", "rm1"], 0, "rm1 has left");
     assert!(cluster.exit(1).success());

@@ -4,6 +4,7 @@
 //! These tests run audits under load. The simulator's random runs also cover audits during reconfigurations.
 
 mod leaving;
+mod outvoted;
 
 use chinwag_harness::blocking::{Selector, SharedCluster, Traffic, first_update};
 use chinwag_node::{

@@ -359,7 +359,10 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
              from the others for too long. The replica cannot tell whether an earlier attempt has taken \
              effect"
         }
-        Refusal::Damaged => "its rows for this request are damaged; see `chinwag doctor`",
+        Refusal::Damaged => {
+            "its rows for this request are damaged, or an audit has outvoted its value. Use another \
+             replica, and run `chinwag doctor` for the remedy"
+        }
         Refusal::DiskFull => "its disk is full",
         Refusal::UnknownSession => {
             "this cluster has not issued the session token or cursor: it was edited, or its cluster was \

@@ -270,8 +270,8 @@ pub enum DropReason {
     Starting,
     /// A client asked for a backup while the backup of another client is in progress.
     BackupInProgress,
-    /// A replica asked for a snapshot, but an audit has shown that this replica's value differs from the
-    /// majority's.
+    /// A client or a replica asked for service, but an audit has shown that this replica's value differs from
+    /// the majority's.
     Diverged,
     /// A message of a peer arrived while a repair replaces the value of this replica.
     Repairing,

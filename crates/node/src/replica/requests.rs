@@ -68,6 +68,7 @@ impl Host {
             is_installing,
             has_unreachable_dependency: self.has_unreachable_dependency(&message),
             is_stopping: self.handover.is_some(),
+            is_outvoted: self.audits.is_outvoted(),
             overdue_refusal: self.overdue_refusal(&message),
             can_order: self.peers.can_order(envelope.now),
         };

@@ -21,6 +21,7 @@ use chinwag_proto::{
     causal::{GossipWindow, ReplicaId, RequestId, Timestamp},
     membership::{ClusterSecret, Digests, MemberName, Settings},
     node::{Limits, ReplicaNode},
+    ordered::Phase,
     service::Interruption,
 };
 use std::mem;
@@ -263,6 +264,21 @@ impl StateMachine {
     /// Drops the pending reconfiguration command, as if it had been lost.
     pub fn drop_command(&mut self) {
         self.state.consensus.command = None;
+    }
+
+    /// Forgets the measured timeouts, and stops being the leader or a candidate. A crash does the same, so
+    /// the protocol tolerates it.
+    ///
+    /// The replica keeps its role until it has finished an interrupted round or a reconfiguration, for which
+    /// it would otherwise start the next election. Neither reads the value, and it may be the only
+    /// replica that knows of them.
+    pub fn resign(&mut self) {
+        self.state.consensus.stopwatch = None;
+
+        let phase = mem::replace(&mut self.state.consensus.phase, Phase::Follower);
+        if self.node.awaits_order(&self.state) {
+            self.state.consensus.phase = phase;
+        }
     }
 
     /// Forgets the digests of discarded records.

@@ -157,7 +157,8 @@ impl Divergence {
     /// Names the peers and the remedy.
     pub fn explain(&self, names: &Names) -> String {
         let remedy = if self.is_outvoted {
-            "A majority agrees on that value, so this replica is not ready. Find the cause, run \
+            "A majority agrees on that value, so this replica refuses its clients, and keeps its data. Find \
+             the cause, and save its value with `chinwag backup --replica`. If the majority is right, run \
              `chinwag remove` for it, and let it --join with an empty directory"
         } else {
             "Find the cause, and replace the wrong member: see `chinwag doctor`"
@@ -277,7 +278,7 @@ pub enum Readiness {
     /// The replica has started, and its peers may still report that it has lost data.
     #[default]
     Recovering,
-    /// A majority of the members agrees on another value. The replica still serves clients that ask it.
+    /// A majority of the members agrees on another value. The replica refuses queries and new updates.
     Diverged,
     /// The disk is full.
     Full,

@@ -64,6 +64,8 @@ pub(super) struct Candidate<'a> {
     pub overdue_refusal: Option<Refusal>,
     /// Whether the replica is shutting down gracefully.
     pub is_stopping: bool,
+    /// Whether an audit has found that a majority agrees on another value than this member's.
+    pub is_outvoted: bool,
     /// Whether a quorum is available for ordered updates, as far as the replica knows.
     pub can_order: bool,
 }
@@ -93,6 +95,9 @@ impl Denial {
     /// The update would be blocked on missing dependencies. Its client should try again.
     const BLOCKED: Self =
         Self { reason: Refusal::Overloaded, counted_as: DropReason::MissingDependency };
+
+    /// The request would use the value of an outvoted member. Its client should try another replica.
+    pub const OUTVOTED: Self = Self { reason: Refusal::Damaged, counted_as: DropReason::Diverged };
 }
 
 impl From<Refusal> for Denial {
@@ -141,6 +146,12 @@ impl Admission {
         // next leader.
         if is_stopping && matches!(message, Message::Consensus(ConsensusMessage::Forward(_))) {
             return refuse(Refusal::ReadOnly.into());
+        }
+
+        if candidate.is_outvoted
+            && let Some(decision) = check_outvoted(message, &cx.machine)
+        {
+            return Ok(decision);
         }
 
         cx.observer.received(sender, message);
@@ -306,6 +317,29 @@ pub(super) fn request_id(message: &Message) -> Option<RequestId> {
     }
 }
 
+/// Decides about a message for which an outvoted member would use its value. Returns `None` for any other.
+fn check_outvoted(message: &Message, machine: &StateMachine) -> Option<Decision> {
+    match message {
+        Message::Query { id, .. } => Some(Decision::Refuse(*id, Denial::OUTVOTED)),
+        Message::Update(update) => {
+            // A refusal promises that the update has no effect. A duplicate has had its effect, and an update
+            // in an accepted proposal may still be chosen.
+            if machine.node().classify(machine.durable(), update) == UpdateClass::Duplicate {
+                None
+            } else if is_in_consensus(update.id, machine.state()) {
+                Some(Decision::Drop(DropReason::Diverged))
+            } else {
+                Some(Decision::Refuse(update.id, Denial::OUTVOTED))
+            }
+        }
+        // The peer takes the lead itself after its leader timeout.
+        Message::Consensus(ConsensusMessage::Forward(_)) => {
+            Some(Decision::Drop(DropReason::Diverged))
+        }
+        _ => None,
+    }
+}
+
 /// Returns whether an ordered update is already queued here, or is part of an accepted proposal. It may then
 /// still be chosen, so its retry must not be refused.
 fn is_in_consensus(id: RequestId, state: &ReplicaState) -> bool {
@@ -390,6 +424,7 @@ mod tests {
                 has_unreachable_dependency: false,
                 overdue_refusal: None,
                 is_stopping: false,
+                is_outvoted: false,
                 can_order: true,
             };
 

@@ -3,13 +3,14 @@
 //! `digests.rs` answers its requests.
 //!
 //! Any difference raises an alarm in the status. A member is *outvoted* if a majority agrees on another value
-//! than its own. It then sends no snapshots to other replicas until an audit clears it.
+//! than its own. Until an audit clears it, only a backup reads its value: see `outvoted.rs`.
 //!
 //! Audits need no leader. A member starts one when its value has not been compared for the audit interval.
 //! The member with the lowest id is due first, and the outcome of its audit resets the timers of the others.
 
 mod comparison;
 mod digests;
+mod outvoted;
 
 pub use comparison::{Comparison, Verdict};
 pub use digests::{CAPTURE_BYTES_MAX, CAPTURE_IDLE_TIMEOUT, VALUE_DIGEST_BACKOFF_FACTOR};

@@ -32,6 +32,8 @@ impl Host {
             _ if self.cx.machine.node().is_removed(self.cx.machine.durable()) => {
                 Some(DropReason::NoMember)
             }
+            // A read replica asks the member that it follows for snapshots, so it must follow another one.
+            _ if self.audits.is_outvoted() => Some(DropReason::Diverged),
             Packet::ReadReplicaPoll(poll) if let Role::Member(member) = &mut self.role => {
                 let dropped =
                     member.read_replicas.on_poll(now, from, envelope.header.types.version, poll);
@@ -42,7 +44,6 @@ impl Host {
                 }
                 dropped
             }
-            Packet::SnapshotRequest(_) if self.audits.is_outvoted() => Some(DropReason::Diverged),
             Packet::SnapshotRequest(request) => {
                 self.snapshots.on_request(&mut self.cx, Receiver::ReadReplica(from), request)
             }

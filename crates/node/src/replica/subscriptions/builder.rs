@@ -142,6 +142,7 @@ impl<'a> NotificationBuilder<'a> {
 
     fn find_due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
         let point = match from {
+            _ if self.shared.is_outvoted() => return Due::Failed(Refusal::Damaged),
             // An update that the subscriber is waiting for may have been lost in the meantime.
             Cursor::Session(ts) | Cursor::ResumePoint(ResumePoint { ts, .. })
                 if self.shared.has_lost(ts) =>

@@ -78,6 +78,8 @@ pub(super) struct SharedState {
     departed: AtomicUsize,
     /// Whether the replica lacks contact with a quorum.
     is_isolated: AtomicBool,
+    /// Whether a majority of the members agrees on another value than this replica's.
+    is_outvoted: AtomicBool,
     /// A time by which the replica has overdue values that it should have removed, or zero.
     overdue_ms: AtomicU64,
     /// Whether nobody seems to remove these values.
@@ -111,6 +113,7 @@ impl SharedState {
             count: AtomicUsize::new(0),
             departed: AtomicUsize::new(0),
             is_isolated: AtomicBool::new(false),
+            is_outvoted: AtomicBool::new(false),
             overdue_ms: AtomicU64::new(0),
             is_stuck: AtomicBool::new(false),
         }
@@ -124,6 +127,15 @@ impl SharedState {
     /// must wake all mailboxes.
     pub fn set_isolated(&self, is_isolated: bool) -> bool {
         self.is_isolated.swap(is_isolated, Ordering::Relaxed) != is_isolated
+    }
+
+    pub fn is_outvoted(&self) -> bool {
+        self.is_outvoted.load(Ordering::Relaxed)
+    }
+
+    /// Sets whether the replica is outvoted. Returns true if that has changed.
+    pub fn set_outvoted(&self, is_outvoted: bool) -> bool {
+        self.is_outvoted.swap(is_outvoted, Ordering::Relaxed) != is_outvoted
     }
 
     pub fn overdue_ms(&self) -> Option<u64> {
@@ -268,7 +280,8 @@ impl Subscription {
     }
 
     /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
-    /// of the service on its query, [`Refusal::Restored`] if its session has waited for a lost update, or
+    /// of the service on its query, [`Refusal::Restored`] if its session has waited for a lost update,
+    /// [`Refusal::Damaged`] if the replica's data are damaged or an audit has outvoted its value, or
     /// [`Refusal::Overloaded`] if its answer has an expired value that the replica cannot remove.
     pub fn failure(&self) -> Option<Refusal> {
         self.mailbox.lock().failure

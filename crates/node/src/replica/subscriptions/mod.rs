@@ -203,6 +203,14 @@ impl Subscribers {
         });
     }
 
+    /// Sets whether an audit has outvoted this member. If so, each subscriber is refused in its next turn.
+    pub fn set_outvoted(&mut self, is_outvoted: bool) {
+        if self.shared.set_outvoted(is_outvoted) {
+            self.groups.wake_all(self.feed.reached());
+            self.polls.wake_all(self.feed.reached());
+        }
+    }
+
     /// Sets the time by which the replica has overdue values that it should have removed, if it has any, and
     /// whether nobody seems to remove them.
     pub fn set_overdue(&mut self, now: Duration, overdue_ms: Option<u64>, is_stuck: bool) {
