@@ -1,8 +1,10 @@
-//! Tests that SIGHUP reloads the key ring in every process that serves the HTTP API.
+//! Tests that SIGHUP reloads the key ring in every process that serves the HTTP API, and that `doctor`
+//! reports a failed reload.
 
-use crate::common::processes::{Process, TIMEOUT, chinwag, wait_until};
+use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, wait_until};
 use chinwag_node::transport::KeyRole;
 use chinwag_runtime::tls::KeyRing;
+use chinwag_service::store::Store;
 use rustix::process::Signal;
 use std::{
     fs,
@@ -90,4 +92,35 @@ fn cluster_and_gateway_keep_the_last_valid_keys() {
     wait_until("the health page has failed", || {
         !servers[0].succeeds("pages are at http://", "GET /readyz")
     });
+}
+
+#[test]
+fn doctor_fails_until_a_broken_file_is_repaired() {
+    let mut cluster = Cluster::on_free_ports::<Store>(2).with_keys();
+    let api = cluster.config.replicas.pop();
+    let tokens = cluster.file("tokens.toml");
+    fs::write(&tokens, "tokens = []").unwrap();
+    let cluster = cluster.launch::<Store>(|replica| {
+        replica.api = api.clone();
+        replica.api_tokens = Some(tokens.clone());
+    });
+    let own_ring = cluster.file("operator-ring");
+    fs::copy(cluster.file("ring"), &own_ring).unwrap();
+    let doctor_says = |code, text| {
+        let output = cluster.call(&["doctor", "--keys", own_ring.to_str().unwrap()]);
+        output.status.code() == Some(code) && String::from_utf8_lossy(&output.stdout).contains(text)
+    };
+
+    for (path, cause) in
+        [(tokens, "rm0: the token file"), (cluster.file("ring"), "rm0: the key ring")]
+    {
+        let intact = fs::read(&path).unwrap();
+        fs::write(&path, "damaged").unwrap();
+        cluster.process(0).signal(Signal::HUP);
+        wait_until(cause, || doctor_says(1, cause));
+
+        fs::write(&path, intact).unwrap();
+        cluster.process(0).signal(Signal::HUP);
+        wait_until("the problem has ended", || doctor_says(0, "rm0 is healthy"));
+    }
 }

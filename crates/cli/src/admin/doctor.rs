@@ -34,6 +34,7 @@ use clap::Args;
 use serde_json::json;
 use std::{
     collections::BTreeSet,
+    thread,
     time::{Duration, Instant},
 };
 
@@ -41,6 +42,9 @@ use std::{
 /// the congestion control Cubic reaches only a few Mbit/s.
 const LOSSY_PERMILLE_MIN: u16 = 10;
 const LOSSY_ROUND_TRIP_MIN: Duration = Duration::from_millis(20);
+
+/// How often the command asks a recovering replica whether it has finished.
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The advice that is printed if the values of replicas differ.
 const CAUSES_AND_REMEDY: &str = "Likely causes are updates that do not commute, a clock, randomness or the \
@@ -92,8 +96,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
     let is_displaced = |name| view.as_ref().is_ok_and(|view| view.is_displaced(name));
 
     let probes = known.iter().map(|KnownReplica { name, address, .. }| {
-        let start = Instant::now();
-        let answer = client.status(name.id, wait);
+        let (answer, took) = ask(&mut client, name.id, wait);
         let status = if is_displaced(*name) { None } else { answer };
         Probe {
             replica: name.id,
@@ -101,7 +104,7 @@ pub fn doctor(DoctorArgs { status: args, compare_ms }: &DoctorArgs) -> Result<()
             names,
             address,
             status,
-            took: start.elapsed(),
+            took,
             refusal: client.explain_refusal(name.id),
             waits_for_disk: client.has_slow_disk(name.id)
                 || view.as_ref().is_ok_and(|view| view.has_slow_disk(*name)),
@@ -329,25 +332,12 @@ impl Probe<'_> {
     fn problems(&self, client: &mut QuicConnection, all: &[Self], wait: Duration) -> Vec<String> {
         let Some(status) = &self.status else { return vec![self.explain_no_answer(all, wait)] };
 
-        let mut found = Vec::new();
-        found.extend(lack_of_space(status));
+        let mut found = unready_problems(status, &self.names);
+        if !status.full {
+            found.extend(lack_of_space(status));
+        }
         if let Some(ms) = status.slow_sync_ms {
             found.push(format!("its disk is slow: syncs take {ms} ms. {SLOW_DISK_REMEDY}"));
-        }
-        if status.is_slow {
-            found.push(format!("it is not ready, but {}", Readiness::Slow));
-        }
-        // The advice on damaged data would mislead if the replica itself says what its snapshot lacks.
-        let knows_cause =
-            status.data_problem.as_ref().is_some_and(|text| text.starts_with(USELESS_SNAPSHOT));
-        if status.needs_snapshot && !knows_cause {
-            found.push(format!("{}. {REMEDY}", Readiness::Behind));
-        }
-        if status.cannot_acknowledge {
-            found.push(Readiness::ReadOnly.to_string());
-        }
-        if status.catching_up {
-            found.push(Readiness::CatchingUp.to_string());
         }
         if status.has_wrong_clock {
             found.push(format!(
@@ -359,19 +349,11 @@ impl Probe<'_> {
         }
 
         found.extend(status.data_problem.clone());
-        found.extend(status.divergence.as_ref().map(|found| found.explain(&self.names)));
+        let divergence = status.divergence.as_ref().filter(|found| !found.is_outvoted);
+        found.extend(divergence.map(|found| found.explain(&self.names)));
         let lasting =
             status.panic.as_deref().filter(|report| !matches!(report, PanicReport::Request(_)));
         found.extend(lasting.map(PanicReport::to_string));
-
-        // If all peers answer, recovering takes only a moment and is no problem.
-        if status.recovering && all.iter().any(|probe| probe.status.is_none()) {
-            found.push(
-                "it accepts no updates yet, because it is waiting for its peers to report which of its \
-                 updates they hold. Start the peers that are down"
-                    .into(),
-            );
-        }
 
         // Skip peers that do not answer this command either, because `explain_no_answer` reports them.
         let answers = |lost: &&LostPeer| {
@@ -472,6 +454,46 @@ impl Probe<'_> {
     }
 }
 
+/// Asks a replica for its status, and returns it with the response time. A replica that has just started
+/// recovers for a moment, which is no problem, so it gets the time `wait` to finish.
+fn ask(client: &mut QuicConnection, id: ReplicaId, wait: Duration) -> (Option<Status>, Duration) {
+    let began = Instant::now();
+    loop {
+        let asked_at = Instant::now();
+        let status = client.status(id, wait);
+        if status.as_ref().is_none_or(|status| !status.recovering) || began.elapsed() >= wait {
+            return (status, asked_at.elapsed());
+        }
+        thread::sleep(RECOVERY_POLL_INTERVAL);
+    }
+}
+
+/// Describes each reason for which a replica is not ready, so that `doctor` fails whenever `/readyz` does.
+/// The reasons outside the replica, such as a mistake in the token file, are in [`Status::data_problem`].
+fn unready_problems(status: &Status, names: &Names) -> Vec<String> {
+    // The advice on damaged data would mislead if the replica itself says what its snapshot lacks.
+    let knows_cause =
+        status.data_problem.as_ref().is_some_and(|text| text.starts_with(USELESS_SNAPSHOT));
+
+    let explain = |reason: Readiness| {
+        let details = match reason {
+            Readiness::Recovering => Some(format!(
+                "it accepts no updates yet, because it is {reason}. Start the peers that are down, and \
+                 check its links to the others"
+            )),
+            Readiness::Diverged => status.divergence.as_ref().map(|found| found.explain(names)),
+            Readiness::Full => lack_of_space(status),
+            Readiness::Behind if !knows_cause => Some(format!("{reason}. {REMEDY}")),
+            Readiness::Slow => Some(format!("it is not ready, but {reason}")),
+            Readiness::Behind | Readiness::ReadOnly | Readiness::CatchingUp | Readiness::Ready => {
+                None
+            }
+        };
+        details.unwrap_or_else(|| reason.to_string())
+    };
+    status.unready_reasons().map(explain).collect()
+}
+
 /// Describes a disk that is full, or nearly so.
 fn lack_of_space(status: &Status) -> Option<String> {
     let state = if status.full {
@@ -544,6 +566,34 @@ fn outdated_replicas(all: &[(ReplicaId, &Status)]) -> impl Iterator<Item = (Repl
 #[cfg(test)]
 mod tests {
     use super::*;
+    use chinwag_harness::messages;
+    use chinwag_node::wire::Packet;
+
+    #[test]
+    fn each_reason_for_unreadiness_is_a_problem() {
+        let (_, bytes) = messages::seeds().into_iter().find(|(name, _)| name == "status").unwrap();
+        let Ok((_, Packet::Status(_, sample))) = messages::codec().decode(&bytes) else {
+            panic!("the sample is a status");
+        };
+
+        for reason in Readiness::ALL {
+            let status = Status {
+                recovering: reason == Readiness::Recovering,
+                divergence: sample.divergence.clone().filter(|_| reason == Readiness::Diverged),
+                full: reason == Readiness::Full,
+                needs_snapshot: reason == Readiness::Behind,
+                cannot_acknowledge: reason == Readiness::ReadOnly,
+                catching_up: reason == Readiness::CatchingUp,
+                is_slow: reason == Readiness::Slow,
+                ..Status::clone(&sample)
+            };
+
+            let problems = unready_problems(&status, &Names::default());
+
+            let expected = usize::from(reason != Readiness::Ready);
+            assert_eq!((status.readiness(), problems.len()), (reason, expected));
+        }
+    }
 
     #[test]
     fn only_members_that_all_others_have_long_lost_hold_back_the_folds() {

@@ -1,5 +1,5 @@
 //! Lets the *driver*, which is the event loop around the host, report what the host cannot find out without
-//! I/O: resolved addresses, round-trip times, transport errors and the time of day.
+//! I/O: resolved addresses, round-trip times, transport errors, the time of day, and problems of the server.
 
 use super::{DropReason, Host, Observer, role::Role};
 use crate::{
@@ -81,6 +81,11 @@ impl Host {
     /// Sets how many datagrams the transport has dropped by itself, for the status.
     pub fn set_transport_drops(&mut self, count: u64) {
         self.cx.observer.statistics.set_transport_drops(count);
+    }
+
+    /// Sets why the server around the host is not ready, such as a mistake in its token file, for the status.
+    pub fn set_server_problem(&mut self, problem: Option<&'static str>) {
+        self.server_problem = problem;
     }
 
     /// Counts a datagram that the transport lost.

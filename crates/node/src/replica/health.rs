@@ -53,6 +53,11 @@ impl Host {
             .or(self.installer.problem())
             .or(self.peers.unreadable_data())
             .or(self.cx.journal.snapshot_failure());
+        // The server's problem comes last, so that the limit on the size hides no damage.
+        let problem = match (problem, self.server_problem) {
+            (Some(first), Some(second)) => Some(format!("{first}. Also, {second}")),
+            (first, second) => first.or(second).map(String::from),
+        };
 
         let membership = self.cx.machine.node().membership;
         let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());

@@ -94,8 +94,8 @@ pub struct Status {
     /// Whether the member asks clients to avoid it: see [`Readiness::Slow`].
     pub is_slow: bool,
     // The optional fields must be the last ones: see `Status::serialize_all_fields`.
-    /// Why the replica cannot make a checkpoint or cannot read the data of a peer, in at most
-    /// [`DATA_PROBLEM_BYTES_MAX`] bytes.
+    /// Why the replica cannot make a checkpoint or cannot read the data of a peer, and why its server is not
+    /// ready, in at most [`DATA_PROBLEM_BYTES_MAX`] bytes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_problem: Option<String>,
     /// The most severe panic of the service since the replica started. Of equally severe ones, this is the
@@ -215,8 +215,17 @@ impl Status {
 
     /// Returns whether the replica accepts updates, or the reason why it does not.
     pub fn readiness(&self) -> Readiness {
+        Readiness::from_conditions(self.conditions())
+    }
+
+    /// Returns all reasons for which the replica is not ready. [`Status::readiness`] is the first of them.
+    pub fn unready_reasons(&self) -> impl Iterator<Item = Readiness> + use<> {
+        self.conditions().into_iter().filter(|(holds, _)| *holds).map(|(_, reason)| reason)
+    }
+
+    fn conditions(&self) -> [(bool, Readiness); 7] {
         let is_outvoted = self.divergence.as_ref().is_some_and(|found| found.is_outvoted);
-        Readiness::from_conditions([
+        [
             (self.recovering, Readiness::Recovering),
             (is_outvoted, Readiness::Diverged),
             (self.full, Readiness::Full),
@@ -224,7 +233,7 @@ impl Status {
             (self.cannot_acknowledge, Readiness::ReadOnly),
             (self.catching_up, Readiness::CatchingUp),
             (self.is_slow, Readiness::Slow),
-        ])
+        ]
     }
 
     /// Serializes the status for a message. JSON omits the optional fields that are `None`, but `postcard`

@@ -83,7 +83,7 @@ impl Credentials {
             );
         }
         if let Some(pages) = &self.settings.pages {
-            pages.health.has_invalid_tokens.store(tokens.is_err(), Ordering::Relaxed);
+            pages.health.set_api_problem(self.problem());
         }
 
         if keys.is_ok() && tls.is_ok() && tokens.is_ok() {

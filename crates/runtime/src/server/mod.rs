@@ -65,6 +65,7 @@ pub struct ErasedServer {
     host: Host,
     transport: ReplicaTransport,
     clock: SystemClock,
+    health: Arc<Health>,
     subscriptions: replica::Subscriptions,
     stop: Arc<AtomicBool>,
     reload: Arc<AtomicBool>,
@@ -177,7 +178,7 @@ impl ErasedServer {
         telemetry.set_describe_value(start.describe_value);
         telemetry.set_stop_flag(Arc::clone(&start.stop));
 
-        let pages = Pages { metrics, health, clock };
+        let pages = Pages { metrics, health: Arc::clone(&health), clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
         let mut http = HttpServers::start(service, replica, pages, transport.in_process())?;
@@ -208,6 +209,7 @@ impl ErasedServer {
             host,
             transport,
             clock,
+            health,
             subscriptions,
             stop: start.stop,
             reload: start.reload,
@@ -258,7 +260,7 @@ impl ErasedServer {
     /// Serves like [`Self::run`], and returns the reason if the replica has ended by itself.
     fn run_to_exit(self) -> Result<Option<Exit>, ServerError> {
         // The other fields live until this function returns, and so do the HTTP servers.
-        let Self { config, mut host, mut transport, clock, stop, reload, .. } = self;
+        let Self { config, mut host, mut transport, clock, health, stop, reload, .. } = self;
         #[cfg(feature = "http")]
         let mut http = self.http;
         #[cfg(feature = "http")]
@@ -282,7 +284,15 @@ impl ErasedServer {
         let must_stop = || must_stop() && http.drain();
         // The span names the replica in each debug line, because several replicas can share one log.
         let served = debug_span!("replica", %name).in_scope(|| {
-            event_loop::serve_with(&mut host, &mut transport, &clock, self.book, None, must_stop)
+            event_loop::serve_with(
+                &mut host,
+                &mut transport,
+                &clock,
+                &health,
+                self.book,
+                None,
+                must_stop,
+            )
         });
 
         if let Err(ServerError::Host(HostError::HoldsLostUpdates)) = served

@@ -3,6 +3,7 @@
 use crate::telemetry::{
     Metrics, WARN_INTERVAL, Warnings,
     live::{self, DescribeValue, GossipCounts, Live},
+    pages::INVALID_KEYS,
 };
 use crate::tls::KeyFile;
 use chinwag_node::{
@@ -47,8 +48,8 @@ pub struct Health {
     committed_at: AtomicU64,
     lost: Mutex<Vec<LostPeer>>,
     pub(crate) live: Live,
-    /// Whether the HTTP API has found a mistake in its token file at the last reload.
-    pub(crate) has_invalid_tokens: AtomicBool,
+    /// The mistake that the HTTP API has found in its credentials at the last reload.
+    api_problem: Mutex<Option<&'static str>>,
     /// The key ring of the replica, if it has one.
     pub(crate) keys: OnceLock<KeyFile>,
 }
@@ -57,6 +58,21 @@ impl Health {
     /// Returns the readiness of the replica at its last commit.
     pub fn readiness(&self) -> Readiness {
         Readiness::ALL[self.readiness.load(Relaxed)]
+    }
+
+    /// Returns why the server is not ready, if its replica cannot know the reason by itself.
+    ///
+    /// Add each such reason here. `/readyz` fails with this text, and the replica's status carries it to
+    /// `chinwag doctor`.
+    pub(crate) fn server_problem(&self) -> Option<&'static str> {
+        let api_problem = *self.api_problem.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_invalid_keys = self.keys.get().is_some_and(KeyFile::is_invalid);
+        api_problem.or(has_invalid_keys.then_some(INVALID_KEYS))
+    }
+
+    #[cfg(feature = "http")]
+    pub(crate) fn set_api_problem(&self, problem: Option<&'static str>) {
+        *self.api_problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
     }
 
     /// Returns the unreachable peers. They do not keep the replica from serving.

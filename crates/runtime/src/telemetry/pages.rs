@@ -4,10 +4,9 @@
 use crate::{
     net::SystemClock,
     telemetry::{Health, METRICS_MEDIA_TYPE, Metrics},
-    tls::KeyFile,
 };
 use chinwag_node::{transport::Clock, wire::Readiness};
-use std::sync::{Arc, atomic::Ordering};
+use std::sync::Arc;
 
 /// The media type of JSON.
 pub const JSON: &str = "application/json";
@@ -54,11 +53,10 @@ impl Pages {
             }
             "/healthz" if self.health.is_alive(self.clock.now()) => Response::text(200, "alive"),
             "/healthz" => Response::text(503, "the replica hangs, or has not started"),
-            "/readyz" if self.health.has_invalid_tokens.load(Ordering::Relaxed) => {
-                Response::text(503, INVALID_TOKENS)
-            }
-            "/readyz" if self.health.keys.get().is_some_and(KeyFile::is_invalid) => {
-                Response::text(503, INVALID_KEYS)
+            // `chinwag doctor` must fail whenever this page does. A replica whose disk hangs does not answer
+            // it, and the status has both the server's problem and the readiness.
+            "/readyz" if let Some(problem) = self.health.server_problem() => {
+                Response::text(503, problem)
             }
             "/readyz" => match self.health.readiness() {
                 // A replica without contact to a peer stays ready, because it still acknowledges updates.
