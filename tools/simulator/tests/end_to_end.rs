@@ -243,6 +243,20 @@ fn refusal_of_a_catch_up_is_not_shared() {
     assert_passes_with(&plan, &[Feature::Restore, Feature::LostSession]);
 }
 
+/// The service panics on one copy of an update. Another replica stores the second copy, but no reply arrives
+/// in time. The corrected program applies the update after the session has gone on without it.
+#[test]
+fn update_that_panicked_may_be_overtaken() {
+    let plan = Plan::parse(
+        "seed 0\nservice registers\nclients 1\ngateways 1\nsubscribers 0\nshared_clients 2\nspares 3\n\
+         copies 2\nack_replicas 2\nbacklog 15\nrate 125\nloss 100\ndelay_ms 300\nfaults_end_ms 8500\n\
+         fault 4762 poison 0 0 0",
+    )
+    .unwrap();
+
+    assert_passes_with(&plan, &[Feature::Panic, Feature::HeldRequest]);
+}
+
 #[test]
 fn host_skips_the_commit_for_unopened_fragments() {
     let plan = plan("shared_clients 2\nbatch 0\nack_replicas 1");
