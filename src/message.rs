@@ -108,7 +108,8 @@ pub enum Refusal {
     Overloaded,
     /// There is no room in the journal. Try again later, or at another replica.
     DiskFull,
-    /// The query needs rows that are damaged at this replica. Another replica can answer it.
+    /// The request needs rows that are damaged at this replica, or an audit has outvoted its value. Another
+    /// replica can serve it.
     Damaged,
     /// The request builds on updates that are lost: the cluster was restored from an older backup, or the
     /// only member that had them was removed. No replica will ever accept the request.
