@@ -57,7 +57,9 @@ struct Player<'a, S: Checked> {
 
 /// The latest continuation and its start, because several properties judge the same one in a row.
 #[derive(Default)]
-pub(crate) struct LastRun<S: Checked>(Mutex<Option<(State<S>, Arc<FairRun<S>>)>>);
+pub(crate) struct LastRun<S: Checked>(Mutex<Option<StartAndRun<S>>>);
+
+type StartAndRun<S> = (State<S>, Arc<FairRun<S>>);
 
 impl<S: Checked> FairRun<S> {
     /// Returns the continuation from a state, or `None` if the state needs none.

@@ -36,8 +36,11 @@ struct Node<S: Checked> {
     /// These, and any violation in the last step.
     violations: OnceLock<Vec<Arc<Counterexample<S>>>>,
     /// The run after each action so far. Stateright repeats all steps of a run for each of its requests.
-    next: Mutex<Vec<(Action<S>, Option<Run<S>>)>>,
+    next: Mutex<Vec<Successor<S>>>,
 }
+
+/// An action, and the run after it unless it has no effect.
+type Successor<S> = (Action<S>, Option<Run<S>>);
 
 /// What all pages have in common.
 struct Setting<S: Checked> {

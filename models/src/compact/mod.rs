@@ -222,10 +222,11 @@ impl<S: Checked> Reducer<S> {
         let cluster = self.tables.model.cluster;
         let may_retry = self.tables.history(start).clients_retry(&cluster);
 
-        if may_retry && self.tables.has_open_request(start) {
-            if !cluster.writable().all(|only| self.clients_finish(start, only)) {
-                return self.tables.is_live(start);
-            }
+        if may_retry
+            && self.tables.has_open_request(start)
+            && !cluster.writable().all(|only| self.clients_finish(start, only))
+        {
+            return self.tables.is_live(start);
         }
         self.ends_well(start)
     }
