@@ -122,7 +122,8 @@ fn key_revoked_during_a_wait_permits_no_update() {
 
 #[test]
 fn any_input_or_queued_output_needs_a_commit() {
-    let causes: [(&str, fn(&mut Host)); _] = [
+    type Cause = fn(&mut Host);
+    let causes: [(&str, Cause); _] = [
         ("tick", |host| host.handle_input(MS, Input::Tick).unwrap()),
         ("message without a reply", |host| {
             let bytes = config().codec.encode(Sender::Replica(PEER), &Packet::Stopped).unwrap();
