@@ -479,8 +479,12 @@ fn deleting_keys_frees_a_full_disk() {
         Err(other) => panic!("{other}"),
     };
 
-    // During a checkpoint, the disk can be full for only a moment. The refused key is then tried again.
-    let mut stored = 0;
+    // During a checkpoint, the disk can be full for only a moment, also in the status. So a refusal counts
+    // only after the keys that must fit.
+    for key in 0..=KEYS {
+        wait_until("the disk has space for a key", || try_put(key));
+    }
+    let mut stored = KEYS + 1;
     loop {
         if try_put(stored) {
             stored += 1;
@@ -488,7 +492,6 @@ fn deleting_keys_frees_a_full_disk() {
             break;
         }
     }
-    assert!(stored > KEYS, "{stored}");
 
     for key in 0..stored {
         assert!(get(&client, key).unwrap(), "{key}");
