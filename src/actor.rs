@@ -4,8 +4,8 @@
 //! stateright's checker or explorer, or run one over UDP with `stateright::actor::spawn`. The program `check`
 //! in `models/` does all three.
 //!
-//! `models/check/examples/add_wins.rs` does the same for a service of your own, and is the file to copy. A program
-//! that depends on the crate `chinwag` finds this module as `chinwag::testing::actor`.
+//! `models/check/examples/add_wins.rs` does the same for a service of your own, and is the file to copy. A
+//! program that depends on the crate `chinwag` finds this module as `chinwag::testing::actor`.
 //!
 //! A spawned actor is for experiments, because it sends each message as one unencrypted datagram. Use
 //! `chinwag serve` or `Server` for real data.

@@ -198,8 +198,8 @@ impl<S: Checked> Delivery<'_, S> {
         }
     }
 
-    /// Returns whether a client leaves it to its timer to retry an update that a read-only replica has refused.
-    /// That is slower than our front end, but no mistake.
+    /// Returns whether a client leaves it to its timer to retry an update that a read-only replica has
+    /// refused. That is slower than our front end, but no mistake.
     fn leaves_refused_update(&self) -> bool {
         let Some(id) = self.refused_update() else { return false };
         let is_open = clients::at(self.model, self.after, self.packet.dst)

@@ -61,7 +61,8 @@ pub enum Kind {
     WholeState,
 }
 
-/// The built-in properties of a service. The defaults of the methods suit properties that ignore the replicas.
+/// The built-in properties of a service. The defaults of the methods suit properties that ignore the
+/// replicas.
 pub trait BuiltIn<S: Checked>: Sync {
     /// Returns the name and the kind of each property.
     fn kinds(&self) -> Vec<(&'static str, Kind)>;

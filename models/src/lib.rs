@@ -16,10 +16,10 @@
 //!
 //! `clients.rs` tells how far each client has come, and `causality.rs` what it has seen. `availability.rs`
 //! judges who may wait, [`invariants`] judges pairs of actors, and [`judge`] applies all properties to a
-//! state. `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it fails. [`history`] keeps the books
-//! of a run, and [`validation`] and [`assumptions`] notice an edit that would mislead a search. [`memory`]
-//! tells a search when to give up, and [`test_cluster`] serves tests that deliver messages by hand.
-//! [`compact`] and [`folded`] are faster forms of the same model.
+//! state. `fair_run.rs` checks liveness, and `diagnosis.rs` explains why it fails. [`history`] keeps the
+//! books of a run, and [`validation`] and [`assumptions`] notice an edit that would mislead a search.
+//! [`memory`] tells a search when to give up, and [`test_cluster`] serves tests that deliver messages by
+//! hand. [`compact`] and [`folded`] are faster forms of the same model.
 //!
 //! The models of consensus, reconfiguration and the store are in `models/large/catalogue`, and their
 //! properties are listed in its `src/properties/mod.rs`.

@@ -75,7 +75,8 @@ pub enum Variety {
 /// hide a mistake, as `fragments` hides those in long messages, so the longer programs have few of them.
 ///
 /// A duplicate needs room: its update is retried, a second update acknowledges it, and a third one lets that
-/// record leave the log. So retries also meet pulls in the longest programs, for the price of a single client.
+/// record leave the log. So retries also meet pulls in the longest programs, for the price of a single
+/// client.
 #[rustfmt::skip]
 const SCOPES: &[Scope] = &[
     Scope { replicas: 2, requests: 4, clients: ANY, retries: 0, varieties: &[], features: &[] },

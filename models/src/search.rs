@@ -6,8 +6,8 @@
 //! A model's *witness* is the hard situation that it must reach (`witnesses.rs`). A *continuation* is the
 //! rest of a run after all faults have stopped (`fair_run.rs`).
 //!
-//! The searches of a [`Transcript`] are not generic, so that they are compiled in this optimised crate, and not
-//! in that of their caller.
+//! The searches of a [`Transcript`] are not generic, so that they are compiled in this optimised crate, and
+//! not in that of their caller.
 
 use crate::{
     Checked, Transcript,
@@ -49,8 +49,8 @@ pub struct Report<S: Checked = Transcript> {
     pub states: usize,
     /// Whether these are states of the folded form, each of which stands for very many.
     pub is_folded: bool,
-    /// The witnesses for which the search has looked in vain. That is no failure, because a correct variant of
-    /// the protocol can avoid a hard situation.
+    /// The witnesses for which the search has looked in vain. That is no failure, because a correct variant
+    /// of the protocol can avoid a hard situation.
     pub absent: Vec<&'static str>,
     /// The verdict on the model.
     pub outcome: Outcome<S>,
@@ -502,8 +502,8 @@ fn shorten_briefly<S: Checked>(model: &ClusterModel<S>, found: Counterexample<S>
     Outcome::Violated(Box::new(more_direct_run(model, &found).unwrap_or(found)))
 }
 
-/// Looks for a shorter run than one that reaches its wrong state only in its continuation. A search meets such
-/// a run early, because it does not count those steps, but most of them do not matter.
+/// Looks for a shorter run than one that reaches its wrong state only in its continuation. A search meets
+/// such a run early, because it does not count those steps, but most of them do not matter.
 fn more_direct_run<S: Checked>(
     model: &ClusterModel<S>,
     found: &Counterexample<S>,

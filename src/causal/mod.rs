@@ -78,7 +78,8 @@
 //! that if no other gossip does their work. A larger G ([`ReplicaManager::batch`]) saves messages,
 //! and updates spread more slowly. If most requests are queries, add read-only replicas. They run the same
 //! handlers, but get updates only by gossip ([`is_read_only`](crate::node::ReplicaNode::is_read_only)). A
-//! server's *read replicas* go further, because nobody keeps records for them (`membership/read_replicas.rs`).
+//! server's *read replicas* go further, because nobody keeps records for them
+//! (`membership/read_replicas.rs`).
 //!
 //! Concurrent updates are applied in any order, and after any delay. So this protocol alone suits neither a
 //! bank account, which two withdrawals could overdraw, nor data that must be current, as in a conference.

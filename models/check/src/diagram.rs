@@ -1,7 +1,7 @@
 //! Draws the sequence diagram of a run for the explorer. `page.rs` writes the text below it.
 //!
-//! Stateright's own diagram leaves out lost messages, scrolls the names of the actors away, and would take the
-//! text of an operation for markup.
+//! Stateright's own diagram leaves out lost messages, scrolls the names of the actors away, and would take
+//! the text of an operation for markup.
 
 use chinwag_models::{
     Checked,

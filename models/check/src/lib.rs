@@ -1,6 +1,6 @@
 //! Verifies the actors of the protocol with stateright, shows them in its explorer, and runs them over UDP.
-//! [`run_protocol`] is the program `check`, and [`run_service`] does the same for a service of your own, as in
-//! `examples/add_wins.rs`. The models themselves are in `models/src/`.
+//! [`run_protocol`] is the program `check`, and [`run_service`] does the same for a service of your own, as
+//! in `examples/add_wins.rs`. The models themselves are in `models/src/`.
 //!
 //! | Files | Subject |
 //! |---|---|

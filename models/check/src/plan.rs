@@ -346,7 +346,8 @@ fn search_own<S: Checked>(model: &ClusterModel<S>, search: Search<S>) -> Result<
         writeln!(
             out,
             "The property \"{name}\" may look at the whole state, which only the plain form has.\n\
-             That is far slower. If it takes too long, try --retries 0, or state the property as an `Invariant`."
+             That is far slower. If it takes too long, try --retries 0, or state the property as an \
+             `Invariant`."
         )?;
     }
     writeln!(out)?;

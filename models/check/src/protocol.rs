@@ -96,7 +96,8 @@ struct ModelOptions {
     #[arg(long, conflicts_with = "own_cluster")]
     model: Vec<String>,
     /// After the models, search every program of up to N requests at two replicas, and shorter ones with
-    /// faults and features. Each further request raises them all, and takes about 50 times as long [default: 4]
+    /// faults and features. Each further request raises them all, and takes about 50 times as long [default:
+    /// 4]
     #[arg(long, value_name = "N", conflicts_with = "own_cluster")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=programs::SIZE_MAX as i64))]
     size: Option<u8>,

@@ -30,8 +30,8 @@ use std::{
 /// Maximum size of a datagram over IPv4, in bytes.
 const DATAGRAM_BYTES_MAX: usize = 65_507;
 
-/// Maximum size of an operation, and of the records in one fragment of gossip, in bytes. The rest of a datagram
-/// is for the timestamps.
+/// Maximum size of an operation, and of the records in one fragment of gossip, in bytes. The rest of a
+/// datagram is for the timestamps.
 const PAYLOAD_BYTES_MAX: usize = 60_000;
 
 #[derive(Args)]
@@ -102,7 +102,8 @@ pub fn spawn<S: Checked>(options: &Options) -> Result<Exit> {
     Err(format!("{} has stopped", options.actor).into())
 }
 
-/// Encodes a message. Stateright would drop one that it cannot send without a word, so this prints the reason.
+/// Encodes a message. Stateright would drop one that it cannot send without a word, so this prints the
+/// reason.
 fn encode_datagram<S: Checked>(message: &Sortable<S>) -> std::result::Result<Vec<u8>, String> {
     let reason = match encoding::encode::<S, _>(message) {
         Ok(bytes) if bytes.len() <= DATAGRAM_BYTES_MAX => return Ok(bytes),

@@ -1,4 +1,5 @@
-//! The commands for a service of one's own: the example `add_wins`, and `programs/register.rs` with its mistakes.
+//! The commands for a service of one's own: the example `add_wins`, and `programs/register.rs` with its
+//! mistakes.
 
 use crate::{
     explorer::json_at,

@@ -164,8 +164,8 @@ fn gossip_with_large_updates_fits_into_datagrams() {
     rm1.line_with("} at [2,0,0]");
 }
 
-/// Starts a relay between three actors, which loses the first packet on each link. Returns the `--addresses` of
-/// each actor: its own port, and those at which the relay stands in for the others.
+/// Starts a relay between three actors, which loses the first packet on each link. Returns the `--addresses`
+/// of each actor: its own port, and those at which the relay stands in for the others.
 fn start_lossy_relay() -> [String; 3] {
     let bind = |()| UdpSocket::bind("127.0.0.1:0").unwrap();
     let stand_ins = Arc::new([(); 3].map(bind));
