@@ -28,8 +28,8 @@ pub const NAME: &str = "a program";
 /// The default size: the number of requests in the first scope.
 pub const SIZE: usize = 4;
 
-/// The largest size. Each further request multiplies the time by 10 or more, and the programs by 3 or more.
-pub const SIZE_MAX: usize = 7;
+/// The largest size. Each further request multiplies the time by 50 or more, and the programs by 10 or more.
+pub const SIZE_MAX: usize = 6;
 
 /// The bound with which the compact form looks for a run after a doubt. Two messages can overtake each other.
 const GOSSIP_IN_FLIGHT: usize = 2;

@@ -221,7 +221,7 @@ def stateright_shows_each_kind_of_violation(page, program, pictures):
             explorer.close()
 
 
-def stateright_always_shows_a_step_or_says_why_not(page, program, pictures):
+def stateright_always_shows_a_step_or_says_why_not(page, program):
     explorer = Explorer(program, "--model", "failover", "--seeded-bug", "never fails over", addresses=2)
     try:
         page.look(1280, 800)
@@ -235,16 +235,16 @@ def stateright_always_shows_a_step_or_says_why_not(page, program, pictures):
             page.wait("document.querySelector('main').offsetHeight > 0")
 
         # The run is longer than its box, and its last step loses a message.
+        page.look(1280, 360)
         page.evaluate(f"location = '{explorer.stateright}'")
         page.wait(says("main", "This is its last step."))
+        assert page.evaluate("(box => box.scrollHeight > box.clientHeight)(document.querySelector('.diagram'))")
         for part in [".names", "text.lost:nth-last-of-type(2)"]:
             assert page.evaluate(f"""(() => {{
                 const [box, part] = ['.diagram', '.diagram {part}'].map(
                     (where) => document.querySelector(where).getBoundingClientRect());
                 return part.top >= box.top - 1 && part.bottom <= box.bottom + 1;
             }})()"""), part
-        if pictures:
-            page.picture(os.path.join(pictures, "stateright-long.png"))
 
         # One step before the first, as after the key Up there. The list of steps must stay.
         steps = explorer.stateright.split("#/steps")[1].count("/")
@@ -274,7 +274,7 @@ def main():
         it_fits_a_phone_and_needs_nothing_from_elsewhere(page, explorer, pictures)
         equal(page.problems, [])
         stateright_shows_each_kind_of_violation(page, os.path.join(directory, "check"), pictures)
-        stateright_always_shows_a_step_or_says_why_not(page, os.path.join(directory, "check"), pictures)
+        stateright_always_shows_a_step_or_says_why_not(page, os.path.join(directory, "check"))
         print("ok files, example runs, strangers, a phone, stateright's own")
     finally:
         page.close()

@@ -24,7 +24,8 @@ pub struct Bounds {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
     /// Give up after trying N steps in one model [default: 10000000 for a program, and for a cluster or a
-    /// property of your own, 50000000 with --plain or for a model with --in-flight]
+    /// property of your own, 50000000 with --plain or for a model with --in-flight, and
+    /// 1000000000 for a program with a raised --size]
     #[arg(long, value_name = "N")]
     pub steps_max: Option<NonZeroUsize>,
 }

@@ -51,6 +51,10 @@ Requests, for --client. The first client is fe0, and the replicas are rm0, rm1 a
 
 A number can be written twice. Values then list the second write under an unused number.";
 
+/// Maximum number of steps in a program above the default size. With four clients that write, some of these
+/// take minutes and gigabytes even in the correct protocol.
+const RAISED_STEPS_MAX: usize = 1_000_000_000;
+
 /// The features and requests that only `check-all` has: the beginnings of their names, and its arguments.
 const IN_CHECK_ALL: [(&[&str], &str); 7] = [
     (&["join", "member", "reconfig"], "--replicas 1 --requests uq --with join"),
@@ -96,7 +100,7 @@ struct ModelOptions {
     #[arg(long, conflicts_with = "own_cluster")]
     model: Vec<String>,
     /// After the models, search every program of up to N requests at two replicas, and shorter ones with
-    /// faults and features. Each further request raises them all, and takes about 50 times as long [default:
+    /// faults and features. Each further request raises them all, and takes over 50 times as long [default:
     /// 4]
     #[arg(long, value_name = "N", conflicts_with = "own_cluster")]
     #[arg(value_parser = clap::value_parser!(u8).range(1..=programs::SIZE_MAX as i64))]
@@ -230,9 +234,15 @@ impl ModelOptions {
             let distinct: Vec<_> = scopes.iter().filter_map(Scope::with_distinct_writes).collect();
             scopes.extend(distinct);
         }
+
+        let is_raised = self.size.is_some_and(|size| usize::from(size) > programs::SIZE);
         let mut programs = Vec::new();
         for cluster in programs::all(&scopes) {
-            programs.push(self.model(cluster, variant, Form::Fastest)?);
+            let mut program = self.model(cluster, variant, Form::Fastest)?;
+            if is_raised && self.bounds.steps_max.is_none() {
+                program.steps_max = RAISED_STEPS_MAX;
+            }
+            programs.push(program);
         }
 
         let bug = self.seeded_bug.as_ref().map(|bug| format!(" --seeded-bug \"{bug}\""));

@@ -56,9 +56,10 @@ pub fn verify_protocol(plan: &Plan) -> Result<Exit> {
 
     let mut out = io::stdout();
     if let (Exit::Passed, Some(first)) = (exit, plan.scopes.first())
-        && first.requests < programs::SIZE_MAX
+        && first.requests <= programs::SIZE
     {
-        writeln!(out, "For longer programs, add --size {}.", first.requests + 1)?;
+        let cost = if first.requests == programs::SIZE { " That can take hours." } else { "" };
+        writeln!(out, "For longer programs, add --size {}.{cost}", first.requests + 1)?;
     }
     writeln!(
         out,
