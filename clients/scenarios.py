@@ -397,9 +397,9 @@ async def ordered_updates_without_a_quorum_block_no_others(site, key):
 http_scenario = scenario(rust="it does not use HTTP", command_line="it does not use HTTP")
 
 
-def problem(status, code):
-    message = "refused, without effect"
-    return status, json.dumps({"status": status, "code": code, "message": message, "may_take_effect": False})
+def problem(status, code, **further):
+    body = {"status": status, "code": code, "message": "refused, without effect", "may_take_effect": False}
+    return status, json.dumps(body | further)
 
 
 @http_scenario
@@ -432,6 +432,19 @@ async def watch_of_too_many_keys_recommends_a_prefix(site, key):
 
     with fails("Error", saying="watch a prefix"):
         await watch.next()
+
+
+@http_scenario
+async def overdue_read_fails_once_all_servers_have_refused(site, key):
+    client = await site.client(0, 1, timeout=LONG)
+    overdue = problem(503, "overloaded", cause="overdue")
+    client.doors[0].responses["query"] = [overdue] * 99
+    client.doors[1].responses["query"] = [overdue]
+
+    with fails("Unavailable"):
+        await client.get(key)
+
+    assert await client.get(key) is None
 
 
 @http_scenario

@@ -171,6 +171,13 @@ def verify(replica, expected):
     assert not wrong, f"replica {replica['replica']} has {len(wrong)} wrong keys, such as {wrong[:5]}"
 
 
+def check_refusals(program, replica):
+    """Checks that a program gets the refusals of a member, whether or not it knows the packet with their cause."""
+    for code, words in (2, "add kinds/None/set 1"), (1, "batch create other 1 and add kinds/None/set 1"):
+        result = program.call("update", "--replica", replica["replica"], *words.split())
+        assert result.returncode == code, f"`{program.program} update {words}`: {result.stderr}"
+
+
 def has_converged(program):
     statuses = program.statuses()
     return all(statuses) and all(status["value_ts"] == statuses[0]["replica_ts"] for status in statuses)
@@ -212,6 +219,9 @@ def main(servers, old_program, new_program, *old_clients):
             wait_for_progress(writers)
             until(lambda: all(old.statuses()) and all(new.statuses()))
             assert retry.send(urls[0]) == retry.id, "the new program does not recognise a retry"
+            for program in old, new:
+                check_refusals(program, replicas[0])
+                check_refusals(program, replicas[MEMBERS - 1])
             print(f"upgraded replica {replica['replica']}", flush=True)
     finally:
         stop.set()

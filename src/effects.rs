@@ -100,6 +100,13 @@ pub enum Event<S: Service> {
     },
     /// A method of the service has panicked, and the replica continues.
     Panicked(ServicePanic),
+    /// The service has refused a query. The runtime can add the reason to the refusal.
+    QueryRefused {
+        /// The query.
+        id: RequestId,
+        /// The reason, for the client.
+        reason: String,
+    },
 }
 
 /// The effects of a handler.
@@ -166,6 +173,10 @@ impl<S: Service> Effects<S> {
                 self.refuse(id, Refusal::ServiceFailed);
             }
             Unanswered::Unreadable => self.refuse(id, Refusal::Damaged),
+            Unanswered::Refused(reason) => {
+                self.events.push(Event::QueryRefused { id, reason });
+                self.refuse(id, Refusal::Invalid);
+            }
         }
     }
 

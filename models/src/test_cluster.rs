@@ -651,7 +651,10 @@ impl<S: Service, H: Hook<S>> TestCluster<S, H> {
             match event {
                 Event::Answered { answer, .. } => answers.push(answer.clone()),
                 Event::Told { body } => told.push(String::from_utf8_lossy(body).into()),
-                Event::Acknowledged { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
+                Event::Acknowledged { .. }
+                | Event::StateLost { .. }
+                | Event::Panicked(_)
+                | Event::QueryRefused { .. } => {}
             }
         }
         self.hook.after_client_step(client, &before, state, &fx);

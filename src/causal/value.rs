@@ -72,17 +72,22 @@ impl<S: Service> Value<S> {
 
     /// Answers a query. This changes nothing, so the value stays valid after an error.
     pub fn answer(&self, query: &S::Query) -> Result<S::Answer, Unanswered> {
-        let answer = || ServicePanic::catch("answer", query, || self.data.answer(query));
+        let checked_answer = || {
+            let answer = self.data.answer(query);
+            (S::STORE_HOOKS.check_answer)(&self.data, query, &answer).map(|()| answer)
+        };
+
+        let answer = || ServicePanic::catch("answer", query, checked_answer);
         // `ServicePanic::catch` lets a failed disk read (`ReadFailure`) unwind further, so catch it here.
         let read = catch_unwind(AssertUnwindSafe(answer)).map_err(|_| Unanswered::Unreadable)?;
-        read.map_err(Unanswered::Panicked)
+        read.map_err(Unanswered::Panicked)?.map_err(Unanswered::Refused)
     }
 
-    /// Calls [`Service::has_seen_enough`]. A panic or a failed read counts as `false`, which only costs the
+    /// Calls the hook `has_seen_enough`. A panic or a failed read counts as `false`, which only costs the
     /// client a round trip.
     pub(crate) fn has_seen_enough(&self, op: &S::Op, prev: &Timestamp) -> bool {
-        let check =
-            || ServicePanic::catch("has_seen_enough", op, || self.data.has_seen_enough(op, prev));
+        let hook = || (S::STORE_HOOKS.has_seen_enough)(&self.data, op, prev);
+        let check = || ServicePanic::catch("has_seen_enough", op, hook);
         matches!(catch_unwind(AssertUnwindSafe(check)), Ok(Ok(true)))
     }
 
@@ -95,14 +100,15 @@ impl<S: Service> Value<S> {
         !matches!(catch_unwind(AssertUnwindSafe(check)), Ok(Ok(false)))
     }
 
-    /// Calls [`Service::admits`].
+    /// Calls the hook `admits`.
     pub(crate) fn admits(
         &self,
         update: &Update<S>,
         applied: &Timestamp,
     ) -> Result<Admittance, Unanswered> {
         let Update { op, prev, .. } = update;
-        let ask = || ServicePanic::catch("admits", op, || self.data.admits(op, prev, applied));
+        let hook = || (S::STORE_HOOKS.admits)(&self.data, op, prev, applied);
+        let ask = || ServicePanic::catch("admits", op, hook);
         let read = catch_unwind(AssertUnwindSafe(ask)).map_err(|_| Unanswered::Unreadable)?;
         read.map_err(Unanswered::Panicked)
     }

@@ -40,6 +40,16 @@ impl<Note> HeldReplies<Note> {
         self.ack_replicas = ack_replicas;
     }
 
+    /// Returns the number of replies that wait.
+    pub fn count(&self) -> usize {
+        self.replies.len()
+    }
+
+    /// Returns whether the reply to this update waits.
+    pub fn contains(&self, id: RequestId) -> bool {
+        self.replies.contains_key(&id)
+    }
+
     /// Holds the reply to an update if too few replicas have the update. Returns whether the reply must wait.
     pub fn hold<S: Service>(
         &mut self,

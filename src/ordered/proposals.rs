@@ -161,7 +161,7 @@ impl ReplicaNode {
 
         for (position, update) in (replica.replica_ts().ordered() + 1..).zip(updates) {
             let earlier = &so_far[..self.rules.earlier_decisions(so_far.len())];
-            if earlier.iter().any(|earlier| S::must_follow(&update.op, earlier)) {
+            if earlier.iter().any(|earlier| (S::STORE_HOOKS.must_follow)(&update.op, earlier)) {
                 break;
             }
 

@@ -2,7 +2,8 @@
 //!
 //! [`Service`] is in this file. `keys.rs` describes which data a request touches, and `samples.rs` how to
 //! test a service. `migration.rs` and `conversion.rs` convert data and messages between versions of a
-//! service, and `panics.rs` catches panics in its methods.
+//! service, and `panics.rs` catches panics in its methods. `store_hooks.rs` has the functions that only the
+//! key-value store needs.
 
 mod conversion;
 mod keys;
@@ -10,6 +11,7 @@ mod migration;
 mod panics;
 mod recent;
 mod samples;
+mod store_hooks;
 
 pub use conversion::Converter;
 pub use keys::Keys;
@@ -17,6 +19,7 @@ pub use migration::MigrateFrom;
 pub use panics::{Interruption, PANIC_TEXT_MAX, ServicePanic, Unanswered, panic_message, validate};
 pub use recent::Recent;
 pub use samples::{Completed, Model, ModelStep, Property, Samples, SearchSettings, model};
+pub use store_hooks::{Admittance, Refresh, StaleCopy, StoreHooks};
 
 use crate::{
     causal::{ClientId, RequestId, Timestamp},
@@ -493,107 +496,11 @@ pub trait Service: Datum + Default {
         None
     }
 
-    // ---- Hooks of the key-value store, which are no part of the stable interface ----
+    // ---- Internal hooks, which are no part of the stable interface ----
 
-    /// Returns a replacement for an answer that is too large for a message, for example a page of results in
-    /// which a placeholder stands for a large value. By default there is none, and the client gets an error.
+    /// The further functions of the key-value store, and of a service that wraps it.
     #[doc(hidden)]
-    fn shortened(answer: &Self::Answer) -> Option<Self::Answer> {
-        let _ = answer;
-        None
-    }
-
-    /// Whether an update depends on everything that its replica has applied when the call begins, and not
-    /// only on what its session has seen. A write then also overwrites values that other clients have
-    /// written, as in the built-in key-value store.
-    ///
-    /// This costs a further round trip to the nearest replica. A session that has just heard from its replica
-    /// is probably up to date, so it skips that round trip for a causal update that
-    /// [sets no deadline](Service::may_set_deadline) and [has seen enough](Service::has_seen_enough).
-    #[doc(hidden)]
-    const REPLACES_LATEST: bool = false;
-
-    /// Returns whether an update with the dependencies `prev` has the same effect on this value as if its
-    /// client had seen all applied updates. In the store, a put has seen enough if `prev` covers the values
-    /// of its key.
-    ///
-    /// Only a service with [`Service::REPLACES_LATEST`] is asked, and only if `prev` lacks an applied update.
-    /// `false` is always safe, and costs the client a second round trip.
-    #[doc(hidden)]
-    fn has_seen_enough(&self, op: &Self::Op, prev: &Timestamp) -> bool {
-        let _ = (op, prev);
-        false
-    }
-
-    /// Decides whether a member may record a new causal update with the dependencies `prev`. This value
-    /// reflects the updates in `applied`.
-    ///
-    /// Another member can accept a retry of a refused update, so `apply` must still handle every operation.
-    #[doc(hidden)]
-    fn admits(&self, op: &Self::Op, prev: &Timestamp, applied: &Timestamp) -> Admittance {
-        let _ = (op, prev, applied);
-        Admittance::Yes
-    }
-
-    /// Tells a client why its operation has failed, where the reply does not: a refusal by
-    /// [`Service::admits`] carries no text, and the reason for which it was `declined` can be too general.
-    #[doc(hidden)]
-    fn explain_failure(op: &Self::Op, declined: Option<&str>) -> Option<String> {
-        let _ = (op, declined);
-        None
-    }
-
-    /// Returns the updates that an operation is meant to replace. A client sends it only after its session
-    /// has seen them all.
-    #[doc(hidden)]
-    fn context(op: &Self::Op) -> Option<&Timestamp> {
-        let _ = op;
-        None
-    }
-
-    /// Returns whether [`Service::decide`] can judge `op` only after the decided operation `earlier` is
-    /// applied. The leader then leaves `op` for its next proposal.
-    #[doc(hidden)]
-    fn must_follow(op: &Self::Op, earlier: &Self::Op) -> bool {
-        let _ = (op, earlier);
-        false
-    }
-
-    /// Checks that subscribers can follow a query. The error is a message for the user.
-    #[doc(hidden)]
-    fn validate_subscription(query: &Self::Query) -> Result<(), String> {
-        let _ = query;
-        Ok(())
-    }
-
-    /// Narrows a multi-key update to the part that the subscribers of a query should receive. With `None`,
-    /// the default, they receive the whole update.
-    #[doc(hidden)]
-    fn narrow(op: &Self::Op, query: &Self::Query) -> Option<Self::Op> {
-        let _ = (op, query);
-        None
-    }
-
-    /// Returns an incremental answer for a subscriber that keeps a local copy of many keys. The subscriber
-    /// then receives only the changed keys, and no updates. With `None`, the default, it receives the whole
-    /// [answer](Service::answer).
-    ///
-    /// Whether the result is `None` must depend only on the query.
-    #[doc(hidden)]
-    fn refresh(&self, query: &Self::Query, copy: StaleCopy<'_>) -> Option<Refresh<Self::Answer>> {
-        let _ = (query, copy);
-        None
-    }
-
-    /// Returns whether a recent update had no visible effect on this key when this replica applied it.
-    /// Subscribers of the key then need not be notified. `false`, the default, is always correct.
-    #[doc(hidden)]
-    fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
-        let _ = (update, key);
-        false
-    }
-
-    // ---- Internal hooks ----
+    const STORE_HOOKS: StoreHooks<Self> = StoreHooks::NONE;
 
     /// The encoding hooks of the type-erased service, which stands for a service chosen at run time.
     #[doc(hidden)]
@@ -629,18 +536,6 @@ pub trait Service: Datum + Default {
     }
 }
 
-/// The answer of [`Service::admits`].
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Admittance {
-    /// The member may record the update.
-    Yes,
-    /// The update would not have the effect that its client has asked for.
-    No,
-    /// The member must ask again after it has applied the dependencies of the update.
-    Wait,
-}
-
 /// A timeout that an ordered update has started, such as that of a lease. See [`Service::timeouts`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timeout {
@@ -648,28 +543,6 @@ pub struct Timeout {
     pub position: u64,
     /// The duration, in milliseconds. With zero, the timeout is due as soon as there is a leader.
     pub after_ms: u64,
-}
-
-/// A subscriber's copy of the keys of a query, for [`Service::refresh`].
-#[derive(Clone, Copy, Debug)]
-pub struct StaleCopy<'a> {
-    /// The keys that can have changed since the last answer: [`Keys::ALL`] for a new subscriber.
-    pub changed: &'a [Keys<'a>],
-    /// The [`Refresh::last_key`] of the last answer.
-    pub last_key: Option<&'a str>,
-    /// The size limit, in bytes. It covers the encoded answer and the subscriber's cursor, in which
-    /// [`Refresh::last_key`] takes twice its length.
-    pub bytes_max: usize,
-}
-
-/// The result of [`Service::refresh`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refresh<Answer> {
-    /// The answer that brings the copy up to date, as far as `last_key`.
-    pub answer: Answer,
-    /// The key at which the copy ends, if the answer is paginated and further keys follow. It has at most
-    /// [`KEY_BYTES_MAX`](crate::storage::KEY_BYTES_MAX) bytes.
-    pub last_key: Option<String>,
 }
 
 /// A request of the program that uses the client.

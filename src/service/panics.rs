@@ -57,6 +57,8 @@ pub enum Unanswered {
     Panicked(ServicePanic),
     /// A row of a table cannot be read from this replica's disk. Another replica may be able to answer.
     Unreadable,
+    /// The service refuses the query for this reason.
+    Refused(String),
 }
 
 /// The panic payload that aborts a step after the service has panicked while changing its value. The state in

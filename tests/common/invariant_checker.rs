@@ -120,7 +120,10 @@ impl Hook<Transcript> for InvariantChecker {
                     assert!(lacks.is_empty(), "the answer to {id:?} lacks {lacks:?}");
                     self.seen[client].extend(got);
                 }
-                Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
+                Event::Told { .. }
+                | Event::StateLost { .. }
+                | Event::Panicked(_)
+                | Event::QueryRefused { .. } => {}
             }
         }
     }

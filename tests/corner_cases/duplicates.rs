@@ -84,7 +84,7 @@ fn service_cannot_refuse_a_copy_of_a_recorded_update() {
     node.on_update(&mut state, put, &mut fx);
 
     assert_eq!(node.admits(&state.durable, &add(0)).unwrap(), Admittance::Yes);
-    assert_eq!(node.admits(&state.durable, &add(2)).unwrap(), Admittance::No);
+    std::assert_matches!(node.admits(&state.durable, &add(2)), Ok(Admittance::No(_)));
 }
 
 /// Creates rm0 with an empty state, as if it had lost its disk. The tests cannot use a `Cluster` for this,

@@ -7,7 +7,7 @@ use chinwag_proto::{
     causal::{LogRecord, RequestId, Timestamp, Update, WaitingQuery},
     membership::Membership,
     node::{DurableState, ReplicaNode},
-    service::{AppliedUpdate, Interruption, Service, ServicePanic},
+    service::{AppliedUpdate, Interruption, Service, ServicePanic, StoreHooks},
 };
 use serde::{Deserialize, Serialize};
 use std::{
@@ -91,6 +91,13 @@ struct Fragile {
 }
 
 impl Service for Fragile {
+    const STORE_HOOKS: StoreHooks<Self> = StoreHooks {
+        has_seen_enough: |_, op, _| {
+            assert_ne!(*op, 0);
+            *op == 1
+        },
+        ..StoreHooks::NONE
+    };
     type Op = u64;
     type Query = u64;
     type Answer = ();
@@ -101,11 +108,6 @@ impl Service for Fragile {
 
     fn answer(&self, query: &u64) {
         assert_ne!(*query, 0);
-    }
-
-    fn has_seen_enough(&self, op: &u64, _: &Timestamp) -> bool {
-        assert_ne!(*op, 0);
-        *op == 1
     }
 
     fn settled(&mut self, everywhere: &Timestamp) {

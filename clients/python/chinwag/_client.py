@@ -184,13 +184,12 @@ class AsyncClient(AsyncWrites):
 
     async def contains(self, key: str, element: str, *, fresh: bool = False) -> bool:
         """Returns whether the set of a key has this element."""
-        values = await self._element(key, checked("element", element, str), fresh)
-        return any(isinstance(value, set) for value in values)
+        return bool(await self._element(key, checked("element", element, str), set, fresh))
 
     async def get_field(self, key: str, field: str, *, fresh: bool = False) -> str | None:
         """Returns one field of the map of a key, or `None`."""
-        values = await self._element(key, checked("field", field, str), fresh)
-        return next((value[field] for value in values if isinstance(value, dict)), None)
+        values = await self._element(key, checked("field", field, str), dict, fresh)
+        return next((value[field] for value in values), None)
 
     async def length(self, key: str, *, fresh: bool = False) -> int:
         """Returns the number of elements of the set, map or list of a key."""
@@ -395,10 +394,10 @@ class AsyncClient(AsyncWrites):
             checked("after", query.after, str)
         return AsyncPages(lambda: self._session, lambda page: self.query(page, fresh=fresh), query, decode)
 
-    async def _element(self, key: str, name: str, fresh: bool) -> list[Any]:
-        """Returns the set and the map of a key that have this name, each with nothing else in it."""
+    async def _element(self, key: str, name: str, kind: type, fresh: bool) -> list[Any]:
+        """Returns the set or the map of a key if it has this name, with nothing else in it."""
         answer = await self.query({"element": texts(key=key, name=name)}, fresh=fresh)
-        return decode_values(answer["values"])
+        return _of_kind(key, decode_values(answer["values"]), kind)
 
     async def _lookup_whole(self, key: str) -> Entry:
         """Looks up a key whose values the caller is about to replace.
@@ -422,10 +421,19 @@ class AsyncClient(AsyncWrites):
         if kind is not int and kind not in types and TooLarge in types:
             # The other values stay, because a key that has only texts is not an empty collection.
             values = [value for value in values if not isinstance(value, TooLarge)]
-            values += [part async for part in self.elements(key)]
+            try:
+                values += [part async for part in self.elements(key)]
+            except Error as error:
+                if error.code != "invalid_operation" or not values:
+                    raise
 
-        parts = [value for value in values if isinstance(value, kind)]
-        if values and not parts:
-            found = type(values[-1]).__name__
-            raise Error("wrong_type", f"key {key!r} has `{found}`, not `{kind.__name__}`: read it with `get`")
-        return parts
+        return _of_kind(key, values, kind)
+
+
+def _of_kind(key: str, values: list[Any], kind: type) -> list[Any]:
+    """Returns the values of one type. Raises `wrong_type` if there are only others."""
+    parts = [value for value in values if isinstance(value, kind)]
+    if values and not parts:
+        found = type(values[-1]).__name__
+        raise Error("wrong_type", f"key {key!r} has `{found}`, not `{kind.__name__}`: read it with `get`")
+    return parts

@@ -11,6 +11,7 @@ BUSY = {"outcome_unknown", "overloaded", "timeout"}
 #: Error codes after which a retry may succeed, at another server or later at the same one.
 TRANSIENT = BUSY | {"no_answer", "no_cluster", "no_address"}
 TRANSIENT |= {"dependency_unavailable", "dependency_unreachable", "no_quorum", "other_timeline", "read_only"}
+TRANSIENT |= {"overdue"}
 
 #: Error codes that persist at one server until an operator acts. Another server may succeed.
 LOCAL = {"damaged", "dependency_failed", "disk_full", "other_version"}
@@ -80,7 +81,9 @@ def failure(url: str, status: int, content: bytes) -> Error:
     with suppress(ValueError, AttributeError, KeyError):
         problem = json.loads(content)
         status = problem.get("status", status)
-        return Error(problem["code"], problem["message"], status, problem["may_take_effect"])
+        # The code of an overdue read is meant for clients that do not know its cause.
+        code = "overdue" if problem.get("cause") == "overdue" else problem["code"]
+        return Error(code, problem["message"], status, problem["may_take_effect"])
 
     # A server or proxy refuses a long head before the API sees it, so the response has no JSON.
     if status in (414, 431):

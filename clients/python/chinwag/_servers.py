@@ -575,7 +575,7 @@ class Failures:
         present = [one for one in self.last if not (one.is_gone if is_in_doubt else one.is_silent)]
         if len(self.last) == len(self._servers) and not any(self.last[one].code in BUSY for one in present):
             for error in self.last.values():
-                if error.code == "no_quorum":
+                if error.code in ("no_quorum", "overdue"):
                     return error
 
         server = self._unanimous(LOCAL)

@@ -18,7 +18,7 @@ import {
   readPages,
   toQuery,
 } from "./pages.js";
-import { nullIfDeclined } from "./problems.js";
+import { hasCode, nullIfDeclined } from "./problems.js";
 import { askReplicas, type QueryResult, sendQuery } from "./query.js";
 import { Session } from "./session.js";
 import {
@@ -152,13 +152,13 @@ export class Client {
 
   /** Returns whether the set of a key has this element. */
   async contains(key: string, element: string, options?: ReadOptions): Promise<boolean> {
-    const values = await this.#element(key, checkText(element, "element"), options);
-    return values.some((value) => value.set);
+    const values = await this.#element(key, checkText(element, "element"), "set", options);
+    return values.length > 0;
   }
 
   /** Returns one field of the map of a key, if it has that field. */
   async getField(key: string, field: string, options?: ReadOptions): Promise<string | undefined> {
-    const values = await this.#element(key, checkText(field, "field"), options);
+    const values = await this.#element(key, checkText(field, "field"), "map", options);
     return values.find((value) => value.map)?.map?.[field];
   }
 
@@ -485,9 +485,10 @@ export class Client {
   }
 
   /** Returns the set and the map of a key that have this name, each with nothing else in it. */
-  async #element(key: string, name: string, options?: ReadOptions): Promise<RawValue[]> {
+  async #element(key: string, name: string, type: "set" | "map", options?: ReadOptions): Promise<RawValue[]> {
     const query = { element: checkTexts({ key, name }) };
     const { answer } = await this.#ask<{ values: RawValue[] }>(query, options);
+    if (answer.values.length && !answer.values.some((value) => value[type])) throw wrongType(key, type);
     return answer.values;
   }
 
@@ -523,13 +524,21 @@ export class Client {
     if (isMissing && values.some((value) => value.too_large)) {
       // The other values stay, because a key that has only texts is not an empty collection.
       values = values.filter((value) => !value.too_large);
-      for await (const page of this.elements(key)) values.push(page);
+      try {
+        for await (const page of this.elements(key)) values.push(page);
+      } catch (error) {
+        if (!hasCode(error, "invalid_operation") || !values.length) throw error;
+      }
     }
 
     const matching = values.flatMap((value) => (value[type] ? [value[type]] : []));
     if (matching.length || !values.length) return matching;
-    throw new ChinwagError("wrong_type", `the value of ${toJson(key)} is no ${type}: read it with get`);
+    throw wrongType(key, type);
   }
+}
+
+function wrongType(key: string, type: string): ChinwagError {
+  return new ChinwagError("wrong_type", `the value of ${toJson(key)} is no ${type}: read it with get`);
 }
 
 function firstSession(urls: string | string[], options: ClientOptions): Session {

@@ -24,12 +24,15 @@ const TRANSIENT_CODES = [
   "no_cluster",
   "no_quorum",
   "other_timeline",
+  "overdue",
   "read_only",
 ];
 
 /** An error in the JSON of the API. */
 export interface Problem {
   code: string;
+  /** The cause that a replica has named. */
+  cause?: unknown;
   message: string;
   status?: number;
   may_take_effect?: boolean;
@@ -38,7 +41,10 @@ export interface Problem {
 }
 
 /** Returns an error of the class that tells a caller how to continue. */
-export function errorOf({ code, message, status }: Problem, mayTakeEffect: boolean): ChinwagError {
+export function errorOf(problem: Problem, mayTakeEffect: boolean): ChinwagError {
+  const { message, status } = problem;
+  // The code of an overdue read is meant for clients that do not know its cause.
+  const code = problem.cause === "overdue" ? "overdue" : problem.code;
   const details = { status, mayTakeEffect };
 
   if (mayTakeEffect) {

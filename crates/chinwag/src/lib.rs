@@ -94,10 +94,6 @@ pub use chinwag_service::dynamic::erased::migrations_from;
 #[doc(inline)]
 pub use chinwag_service::{crdt, data_fields, impl_data};
 
-// A service that wraps the store needs these to forward its hidden methods.
-#[doc(hidden)]
-pub use chinwag_proto::service::{Admittance, Refresh, StaleCopy};
-
 pub mod services {
     //! The ready-made services that come with chinwag, and the CRDTs in [`crdt`](crate::crdt) for building
     //! your own. A *service* is the replicated state machine that a cluster runs.
@@ -155,8 +151,8 @@ pub mod subscription {
 /// The details inside a [`ClientError`].
 pub mod error {
     pub use chinwag_node::{
-        client::{MissingUpdates, UnavailableDependencies},
-        wire::EncodeError,
+        client::{Decline, MissingUpdates, UnavailableDependencies},
+        wire::{Cause, EncodeError},
     };
     pub use chinwag_proto::storage::encoding::DataError;
 }

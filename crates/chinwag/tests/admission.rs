@@ -1,9 +1,13 @@
-//! Tests that a write to the store has the effect that its caller has asked for, or fails and has none.
+//! Tests that a request to the store has the effect that its caller has asked for, or fails and has none.
 
 use chinwag::{
     ClientError, ReplicaId, Route,
     blocking::Client,
-    services::{Condition, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue},
+    services::{
+        Condition, Direction, ElementPage, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery,
+        StoreValue,
+    },
+    subscription::Since,
     testing::Cluster,
 };
 use std::{assert_matches, time::Duration};
@@ -84,16 +88,161 @@ fn collection_write_destroys_no_other_kind() {
 }
 
 #[test]
-fn refused_batch_names_its_first_keys() {
+fn refused_batch_names_only_the_key_at_fault() {
     let cluster = Cluster::<Store>::new(1);
     let client = cluster.client();
-    let others =
-        (1..=6).map(|number| StoreOp::Add { key: number.to_string(), amount: 1, ttl_ms: None });
+    let long = "\u{1b}".repeat(16 << 10);
+    let add_to = |key: &str| StoreOp::Add { key: key.into(), amount: 1, ttl_ms: None };
+
+    for (key, named) in [(KEY, r#""k""#.into()), (&long, format!("{:?}...", &long[..200]))] {
+        client.update(StoreOp::Put { key: key.into(), value: "100".into() }).unwrap();
+        let others = (1..=6).map(|number| add_to(&number.to_string()));
+        let changes: Vec<_> = others.chain([StoreOp::Delete("old".into()), add_to(key)]).collect();
+
+        let error = client.update(batch(changes)).unwrap_err();
+
+        let cause = "has another kind of value. Delete it first, or use another key";
+        assert_eq!(
+            error.to_string(),
+            format!("invalid operation, without effect: key {named} {cause}")
+        );
+    }
+}
+
+/// Returns one write of each kind of value, with the name of the kind.
+fn writes() -> [(&'static str, StoreOp); 5] {
+    let field =
+        StoreOp::SetField { key: KEY.into(), field: "e".into(), value: "v".into(), ttl_ms: None };
+    let push = StoreOp::Push { key: KEY.into(), value: "e".into(), ttl_ms: None };
+    [("text", put("e")), ("counter", add(1)), ("set", insert()), ("map", field), ("list", push)]
+}
+
+fn remove() -> StoreOp {
+    StoreOp::Remove { key: KEY.into(), element: "e".into() }
+}
+
+#[test]
+fn removal_from_another_kind_fails() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    client.update(writes()[4].1.clone()).unwrap();
+    let [StoreValue::List(items)] = &read(&client).0[..] else { panic!("no list") };
+    let removals = [
+        ("set", remove()),
+        ("map", StoreOp::DeleteField { key: KEY.into(), field: "e".into() }),
+        ("list", StoreOp::Pull { key: KEY.into(), place: items[0].0.clone().into() }),
+    ];
+
+    for (wanted, removal) in removals {
+        client.update(delete()).unwrap();
+        client.update(removal.clone()).unwrap();
+
+        for (kind, write) in writes() {
+            client.update(batch([delete(), write.clone()])).unwrap();
+            let results = [
+                removal.clone(),
+                removal.clone().only_if(Condition::Absent("other".into())),
+                batch([delete(), write, removal.clone()]),
+            ]
+            .map(|op| client.update(op).err().map(|error| error.to_string()));
+
+            let cause = format!("key \"k\" has another kind of value, and no {wanted}");
+            let fails =
+                results.each_ref().map(|error| error.as_ref().map(|text| text.contains(&cause)));
+            assert_eq!(
+                fails,
+                [(kind != wanted).then_some(true); 3],
+                "{wanted}, {kind}: {results:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn key_with_two_kinds_has_the_elements_of_each() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
     client.update(put("100")).unwrap();
+    client.update(insert().with_context(ReadContext::default())).unwrap();
 
-    let result = client.update(batch([add(1)].into_iter().chain(others).collect::<Vec<_>>()));
+    assert!(!client.contains(KEY, "other").unwrap());
+    client.update(remove()).unwrap();
 
-    assert_invalid(result, r#"one of "k", "1", "2", "3", "4" and 2 more has another kind"#);
+    assert_eq!(read(&client).0, ["100".into()]);
+}
+
+#[test]
+fn removal_does_not_wait_for_its_dependencies() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.client().update(put("100")).unwrap();
+    cluster.advance(5 * SECOND);
+    cluster.isolate(0);
+    let client = cluster.client_at(0);
+    client.update(batch([delete(), insert()])).unwrap();
+    let moved =
+        Client::<Store>::builder(&cluster.config()).token(client.token()).connect().unwrap();
+    moved.set_route(Route::Only(ReplicaId(1)));
+
+    moved.update(remove()).unwrap();
+
+    assert_eq!(final_values(&cluster), []);
+}
+
+#[test]
+fn query_for_elements_of_another_kind_fails() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    let page = || ElementPage { key: KEY.into(), ..ElementPage::default() };
+    let ask = || {
+        let results = [
+            client.length(KEY).map(drop),
+            client.elements(page(), Direction::Forward).map(drop),
+            client.elements(page(), Direction::Backward).map(drop),
+            client.contains(KEY, "e").map(drop),
+            client.get_field(KEY, "e").map(drop),
+        ];
+        results.map(|result| match result {
+            Ok(()) => '+',
+            Err(ClientError::Invalid(reason)) if reason.contains("another kind") => '-',
+            Err(error) => panic!("{error}"),
+        })
+    };
+    assert_eq!(String::from_iter(ask()), "+++++");
+
+    let served = writes().map(|(kind, write)| {
+        client.update(batch([delete(), write])).unwrap();
+        format!("{kind} {}", String::from_iter(ask()))
+    });
+
+    assert_eq!(served, ["text -----", "counter -----", "set ++++-", "map +++-+", "list +++--"]);
+}
+
+#[test]
+fn next_member_judges_a_query_after_its_dependencies() {
+    let cluster = Cluster::<Store>::new(3);
+    cluster.set_delay(SECOND / 20);
+    let client = cluster.client_at(0);
+
+    client.update(put("100")).unwrap();
+    client.set_route(Route::Only(ReplicaId(1)));
+    assert_invalid(client.length(KEY), "another kind");
+
+    client.update(batch([delete(), insert()])).unwrap();
+    client.set_route(Route::Only(ReplicaId(2)));
+    assert_eq!(client.length(KEY).unwrap(), 1);
+}
+
+#[test]
+fn watch_of_a_length_fails_when_the_kind_changes() {
+    let cluster = Cluster::<Store>::new(1);
+    let [writer, watcher] = [(); 2].map(|()| cluster.client());
+    writer.update(insert()).unwrap();
+    watcher.subscribe(&StoreQuery::Length(KEY.into()), Since::Now).unwrap();
+    watcher.next_notification(SECOND).unwrap().unwrap();
+
+    writer.update(put("100")).unwrap();
+
+    assert_invalid(watcher.next_notification(SECOND), "key \"k\" has another kind of value");
 }
 
 #[test]
@@ -124,17 +273,23 @@ fn deletion_of_another_prefix_excuses_no_kind() {
 }
 
 #[test]
-fn declined_batch_names_only_possible_causes() {
-    let cluster = Cluster::<Store>::new(1);
-    let client = cluster.client();
+fn declined_batch_names_its_one_cause() {
+    let cluster = Cluster::<Store>::new(3);
+    let client = cluster.client_at(1);
     client.update(put("100")).unwrap();
 
-    let conditions = [Condition::Present("other".into()), Condition::Absent("other".into())];
-    let reasons = conditions
-        .map(|condition| client.update(add(1).only_if(condition)).unwrap_err().to_string());
+    for (condition, key, cause) in [
+        (Condition::Present("other".into()), "other", "does not match the condition"),
+        (Condition::Absent("other".into()), KEY, "has another kind"),
+        (Condition::Absent(KEY.into()), KEY, "does not match the condition"),
+        (Condition::Present(KEY.into()), KEY, "has another kind"),
+    ] {
+        let result = client.update(add(1).only_if(condition));
 
-    let causes = reasons.map(|reason| (reason.contains("condition"), reason.contains("kind")));
-    assert_eq!(causes, [(true, false), (false, true)]);
+        let Err(ClientError::Declined(decline)) = result else { panic!("{result:?}") };
+        assert!(decline.starts_with(&format!("key {key:?} {cause}")), "{decline}");
+        assert_eq!(decline.key(), Some(key));
+    }
 }
 
 #[test]

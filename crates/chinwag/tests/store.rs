@@ -212,7 +212,7 @@ fn long_keys_make_small_expiries() {
 fn subscriber_gets_only_the_evictions_of_its_keys() {
     let eviction = |key: &str| Eviction { key: key.into(), position: 1 };
 
-    let part = Store::narrow(
+    let part = (Store::STORE_HOOKS.narrow)(
         &StoreOp::Evict(vec![eviction("own"), eviction("secret")]),
         &StoreQuery::Get("own".into()),
     );
@@ -292,6 +292,21 @@ fn version_changes_with_each_write_and_guards_an_update() {
     assert_eq!(read, versions[2]);
     assert_matches!(stale, Err(ClientError::Declined(_)));
     assert_eq!(item(&client, "k").version, Version::from_write(current.unwrap().id));
+}
+
+#[test]
+fn renewal_lets_no_second_update_use_its_version() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    let renewal = || put_with_ttl("k", "same", 600_000);
+    client.update(renewal()).unwrap();
+    let has_version =
+        Condition::Version { key: "k".into(), any_of: vec![item(&client, "k").version] };
+
+    let [first, second] = [(); 2].map(|()| client.update(only_if(has_version.clone(), renewal())));
+
+    assert_eq!(item(&client, "k").version, Version::from_write(first.unwrap().id));
+    assert_matches!(second, Err(ClientError::Declined(_)));
 }
 
 #[test]
@@ -894,7 +909,7 @@ fn shortened_answer_keeps_the_latest_of_concurrent_values() {
     apply(&mut store, &put("k", &"x".repeat(50_000)), [0, 0], [1, 0]);
     apply(&mut store, &put("k", "latest"), [0, 0], [0, 1]);
 
-    let answer = Store::shortened(&store.answer(&StoreQuery::Read(vec!["k".into()])));
+    let answer = (Store::STORE_HOOKS.shortened)(&store.answer(&StoreQuery::Read(vec!["k".into()])));
 
     let Some(StoreAnswer::Items(items)) = answer else { panic!("{answer:?}") };
     assert_eq!(items[0].values, [StoreValue::TooLarge(50_000), "latest".into()]);

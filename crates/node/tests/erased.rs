@@ -15,7 +15,7 @@ use chinwag_proto::{
     rules::STANDARD,
     service::{
         AppliedUpdate, Encoding, Keys, MigrateFrom, Migrations, Order, Refresh, Service,
-        ServicePanic, StaleCopy, Timeout, model, validate,
+        ServicePanic, StaleCopy, StoreHooks, Timeout, model, validate,
     },
     storage::encoding::{self, Origin},
 };
@@ -131,28 +131,24 @@ impl Service for Notes {
         self.notes.get(title).cloned()
     }
 
+    const STORE_HOOKS: StoreHooks<Self> = StoreHooks {
+        cause_of_decline: |_, asked, decided| Some(format!("{asked:?} became {decided:?}")),
+        check_answer: |_, title, answer| Err(format!("{title}: {answer:?}")),
+        validate_subscription: |title| Err(title.clone()),
+        narrow: |op, _| Some(op.clone()),
+        refresh: |notes, title, copy| {
+            Some(Refresh { answer: notes.answer(title), last_key: copy.last_key.map(Into::into) })
+        },
+        has_left_unchanged: |notes, _, title| !notes.titles.contains(title),
+        ..StoreHooks::NONE
+    };
+
     fn keys_of_update(op: &NoteOp) -> Vec<Keys<'_>> {
         vec![if let NoteOp::Write { title, .. } = op { Keys::One(title) } else { Keys::ALL }]
     }
 
     fn keys_of_condition(_: &NoteOp) -> Vec<Keys<'_>> {
         vec![Keys::One("condition")]
-    }
-
-    fn narrow(op: &NoteOp, _: &String) -> Option<NoteOp> {
-        Some(op.clone())
-    }
-
-    fn validate_subscription(title: &String) -> Result<(), String> {
-        Err(title.clone())
-    }
-
-    fn refresh(&self, title: &String, copy: StaleCopy<'_>) -> Option<Refresh<Option<Value>>> {
-        Some(Refresh { answer: self.answer(title), last_key: copy.last_key.map(Into::into) })
-    }
-
-    fn has_left_unchanged(&self, _: RequestId, title: &str) -> bool {
-        !self.titles.contains(title)
     }
 
     fn tick(&self, _: &[Timeout]) -> Option<NoteOp> {
@@ -233,13 +229,16 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
     let ts = Timestamp::from_iter([9, 9]);
     let mut replica = DurableState::<S>::empty(2);
     let mut applied = 0;
+    let hooks = S::STORE_HOOKS;
     for op in ops {
         note_data!(op, S::Op);
         note!(*op == ops[0], validate::<S>(op), S::order(op), S::refusal(op), S::declined(op));
-        note!(S::keys_of_update(op), S::keys_of_condition(op), S::narrow(op, &queries[0]));
+        note!(S::keys_of_update(op), S::keys_of_condition(op), (hooks.narrow)(op, &queries[0]));
         let stale = StaleCopy { changed: &[], last_key: Some("last"), bytes_max: 0 };
-        note!(S::validate_subscription(&queries[0]), replica.value().refresh(&queries[0], stale));
-        note!(replica.value().has_left_unchanged(RequestId::in_model(1, 0), "other"));
+        note!((hooks.validate_subscription)(&queries[0]));
+        note!((hooks.refresh)(replica.value(), &queries[0], stale));
+        note!((hooks.cause_of_decline)(replica.value(), op, &ops[0]));
+        note!((hooks.has_left_unchanged)(replica.value(), RequestId::in_model(1, 0), "other"));
         note!(replica.value().tick(&[]), replica.value().expiry(7), replica.value().timeouts());
         note!(replica.value().decide(&[], op), replica.value().decide(ops, op));
 
@@ -263,7 +262,8 @@ fn observe<S: Service>(ops: &[S::Op], queries: &[S::Query], digest: Digest<S>) -
         note_data!(query, S::Query);
         let answer = replica.value().answer(query);
         note_data!(&answer, S::Answer);
-        note!(S::shortened(&answer), S::concerns(&ops[0], query), S::keys_of_query(query));
+        note!((hooks.check_answer)(replica.value(), query, &answer));
+        note!((hooks.shortened)(&answer), S::concerns(&ops[0], query), S::keys_of_query(query));
     }
 
     let bytes = encoding::encode_with_value(replica.value(), &replica.with_value(())).unwrap();

@@ -195,7 +195,9 @@ impl<S: Hashable> Translator<S> {
                 Ok(coq::ClientEvent::Answered(request_id(*id, 0)?, answer, self.ts(ts)))
             }
             Event::Told { body } => Ok(coq::ClientEvent::Told(self.bodies.number(body))),
-            Event::StateLost { .. } | Event::Panicked(_) => Err(unexpected(format!("{event:?}"))),
+            Event::StateLost { .. } | Event::Panicked(_) | Event::QueryRefused { .. } => {
+                Err(unexpected(format!("{event:?}")))
+            }
         };
         fx.events.iter().map(event).collect()
     }

@@ -288,9 +288,10 @@ impl<S: Hashable> Translator<S> {
         let events = fx.events.iter().map(|event| match event {
             Event::StateLost { known, remembered } => Ok(Output::StateLost(*known, *remembered)),
             Event::Panicked(_) => Err(PANICS),
-            Event::Acknowledged { .. } | Event::Answered { .. } | Event::Told { .. } => {
-                Err(unexpected(format!("{event:?}")))
-            }
+            Event::Acknowledged { .. }
+            | Event::Answered { .. }
+            | Event::Told { .. }
+            | Event::QueryRefused { .. } => Err(unexpected(format!("{event:?}"))),
         });
         sent.chain(events).collect()
     }

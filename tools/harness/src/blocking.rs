@@ -102,9 +102,15 @@ impl<S: Service> SharedCluster<S> {
 
     /// Creates a cluster whose replicas have sent nothing yet.
     pub fn starting(replicas: u16) -> Self {
+        Self::with_ack_replicas(replicas, 1)
+    }
+
+    /// Creates a cluster as [`SharedCluster::starting`] does, in which so many members must have an update
+    /// before its reply.
+    pub fn with_ack_replicas(replicas: u16, ack_replicas: u16) -> Self {
         let settings = Settings {
             replicas: replicas.into(),
-            ack_replicas: 1,
+            ack_replicas: ack_replicas.into(),
             delay_ms: 1,
             ..Settings::default()
         };

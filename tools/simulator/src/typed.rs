@@ -112,6 +112,7 @@ impl<A: Service, B: Service> Conversion<A, B> {
             Event::Told { body } => Event::Told { body },
             Event::StateLost { known, remembered } => Event::StateLost { known, remembered },
             Event::Panicked(panic) => Event::Panicked(panic),
+            Event::QueryRefused { id, reason } => Event::QueryRefused { id, reason },
         }
     }
 

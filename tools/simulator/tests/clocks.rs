@@ -7,7 +7,7 @@ use chinwag_node::{
     client::ClientError,
     protocol::{ErasedQuery, Message},
     replica::Subscription,
-    wire::{Packet, Since},
+    wire::{Cause, Packet, Since},
 };
 use chinwag_proto::{
     Refusal, Sender,
@@ -63,7 +63,7 @@ impl Site {
         match self.0.client_of(replica, 2 * SECOND).query(query) {
             Ok(StoreAnswer::Values(values)) => Some(!values.is_empty()),
             Ok(StoreAnswer::Keys(keys)) => Some(!keys.is_empty()),
-            Err(ClientError::Refused(Refusal::Overloaded | Refusal::NoQuorum)) => None,
+            Err(ClientError::Unavailable { cause: Cause::Overdue, .. }) => None,
             other => panic!("{other:?}"),
         }
     }
@@ -391,7 +391,10 @@ fn refused_read_fails_before_its_timeout() {
 
     let result = site.0.client(0, 60 * SECOND).query(StoreQuery::Lookup("login".into()));
 
-    assert_matches!(result, Err(ClientError::Refused(Refusal::NoQuorum)));
+    assert_matches!(
+        result,
+        Err(ClientError::Unavailable { cause: Cause::Overdue, refusal: Refusal::NoQuorum, .. })
+    );
     assert!(Duration::from_micros(site.0.cluster().now - began) < 5 * SECOND);
 }
 
@@ -435,10 +438,36 @@ fn member_goes_by_its_own_clock_if_its_only_peer_is_behind() {
 
     site.0.pass(20 * SECOND);
 
-    // The member has a quorum, so the client must keep trying.
+    // The member has a quorum, so a client that does not know the cause must keep trying.
     let result = site.0.client_of(0, 2 * SECOND).query(StoreQuery::Lookup("login".into()));
-    assert_matches!(result, Err(ClientError::Refused(Refusal::Overloaded)));
+    assert_matches!(
+        result,
+        Err(ClientError::Unavailable { cause: Cause::Overdue, refusal: Refusal::Overloaded, .. })
+    );
     assert!(site.stored("login")[0]);
+}
+
+#[test]
+fn read_that_all_replicas_refuse_fails_at_once() {
+    let site = Site::new();
+    site.write("login", 30);
+    site.0.pass(SECOND);
+    for member in 0..3 {
+        site.0.cluster().switch_off(ReplicaId(member));
+    }
+    site.0.pass(60 * SECOND);
+    site.0.isolate(&[0, 1]);
+    site.0.watch().borrow_mut().loses = |_, _, packet| matches!(packet, Packet::Heartbeat { .. });
+    for member in 0..3 {
+        site.0.cluster().switch_on(ReplicaId(member), 0);
+    }
+    site.0.pass(5 * SECOND);
+    let began = site.0.cluster().now;
+
+    let result = site.0.client(0, 60 * SECOND).query(StoreQuery::Lookup("login".into()));
+
+    assert_matches!(result, Err(ClientError::Unavailable { cause: Cause::Overdue, .. }));
+    assert!(Duration::from_micros(site.0.cluster().now - began) < SECOND / 2);
 }
 
 #[test]

@@ -1,10 +1,14 @@
 //! Tests ordered updates, which go through consensus, in simulated runs with full disks and crashes.
 
+use chinwag_harness::blocking::SharedCluster;
+use chinwag_node::client::ClientError;
+use chinwag_service::store::{Condition, Store, StoreOp};
 use chinwag_simulator::{
     End, Plan,
     plan::{fault::Kind, generate},
     run,
 };
+use std::{assert_matches, time::Duration};
 
 fn three_replicas(rest: &str) -> Plan {
     let text = format!(
@@ -23,6 +27,19 @@ fn voter_with_a_full_disk_keeps_running() {
     );
 
     assert_eq!(run(&plan, None, false).end, End::Passed);
+}
+
+#[test]
+fn held_reply_keeps_the_cause_of_its_decline() {
+    let cluster = SharedCluster::<Store>::with_ack_replicas(3, 3);
+    cluster.pass(Duration::from_secs(2));
+    let mut client = cluster.client_of(1, Duration::from_secs(10));
+    client.update(StoreOp::Put { key: "k".into(), value: "text".into() }).unwrap();
+    let add = StoreOp::Add { key: "k".into(), amount: 1, ttl_ms: None };
+
+    let result = client.update(add.only_if(Condition::Present("k".into())));
+
+    assert_matches!(result, Err(ClientError::Declined(reason)) if reason.contains("another kind"));
 }
 
 /// The fourth update pays interest. It is declined if a replica is down.

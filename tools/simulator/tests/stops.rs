@@ -7,7 +7,7 @@ use chinwag_node::{
     protocol::Message,
     replica::{HANDOVER_TIMEOUT, SILENT_AFTER, WINDOW_BYTES_MIN},
     transport::Clock,
-    wire::Packet,
+    wire::{Cause, Packet},
 };
 use chinwag_proto::{
     Refusal,
@@ -103,7 +103,10 @@ fn unconfirmed_stop_refuses_updates_and_ends() {
 
     begin_stop(&cluster, 0, 60_000);
 
-    assert_matches!(deposit(&cluster, 0), Err(ClientError::Refused(Refusal::ReadOnly)));
+    assert_matches!(
+        deposit(&cluster, 0),
+        Err(ClientError::Unavailable { cause: Cause::Stopping, .. })
+    );
     assert!(time_of_stop(&cluster, &[0]) > HANDOVER_TIMEOUT - SECOND);
 }
 
@@ -133,7 +136,8 @@ fn stop_refuses_no_retry_during_a_consensus_round() {
     cluster.pass(SECOND);
 
     let refused = Message::Refused { id: update(2).id, reason: Refusal::ReadOnly };
-    assert_eq!(cluster.take_replies(), [Packet::Message(refused)]);
+    let explanation = Packet::Explanation(update(2).id, Cause::Stopping.into());
+    assert_eq!(cluster.take_replies(), [explanation, Packet::Message(refused)]);
 }
 
 #[test]

@@ -264,7 +264,7 @@ fn measure_cluster(args: &ClusterLoad, updates: bool) -> Result<(), CliError> {
         let mut sessions: Sessions =
             Sessions::new(config.codec(service.table), addresses.clone(), work, first.0);
         sessions.is_short_lived = args.new_sessions;
-        sessions.catches_up = service.table.replaces_latest;
+        sessions.catches_up = service.table.store_hooks.replaces_latest;
 
         load::drive(&mut transport, &mut sessions, load).map_err(io)
     })

@@ -126,7 +126,10 @@ impl Sessions {
 
         let done = fx.events.iter().any(|event| match event {
             Event::Acknowledged { id: done, .. } | Event::Answered { id: done, .. } => *done == id,
-            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => false,
+            Event::Told { .. }
+            | Event::StateLost { .. }
+            | Event::Panicked(_)
+            | Event::QueryRefused { .. } => false,
         });
         done.then_some(client)
     }

@@ -617,6 +617,7 @@ fn ends_watch(error: &ClientError) -> bool {
             | ClientError::SessionLost { .. }
             | ClientError::NoAddress(_)
             | ClientError::Refused(Refusal::Overloaded | Refusal::Damaged)
+            | ClientError::Unavailable { .. }
     )
 }
 
@@ -630,9 +631,9 @@ pub fn to_cli_error(error: &ClientError) -> CliError {
         | ClientError::Refused(Refusal::Invalid) => exit::USAGE,
         ClientError::DependencyUnavailable(_)
         | ClientError::SessionLost { .. }
-        | ClientError::Refused(Refusal::Restored | Refusal::UnknownSession) => {
-            exit::SESSION_UNAVAILABLE
-        }
+        | ClientError::Refused(
+            Refusal::MissingDependency | Refusal::Restored | Refusal::UnknownSession,
+        ) => exit::SESSION_UNAVAILABLE,
         _ => exit::FAILED,
     };
     CliError::new(code, error)
@@ -703,6 +704,13 @@ fn open_session(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn missing_updates_have_their_code_without_their_names() {
+        let error = to_cli_error(&ClientError::Refused(Refusal::MissingDependency));
+
+        assert_eq!(error.code, exit::SESSION_UNAVAILABLE);
+    }
 
     #[test]
     fn unsaved_session_hides_no_unknown_outcome() {

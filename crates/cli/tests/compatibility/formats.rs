@@ -53,7 +53,8 @@ fn no_format_changes_without_its_number() {
         let Some((path, newest)) = stored.first() else { panic!("{name} is missing: {REMEDY}") };
 
         // The empty text after the last line reveals a listing that is only longer.
-        for (newest, current) in newest.split('\n').zip(current.split('\n')) {
+        let known = without_new_packets(&name, newest, &current);
+        for (newest, current) in newest.split('\n').zip(known.split('\n')) {
             let words: BTreeSet<_> = newest.split([' ', ',']).collect();
             let new: Vec<_> =
                 current.split([' ', ',']).filter(|word| !words.contains(word)).collect();
@@ -65,7 +66,9 @@ fn no_format_changes_without_its_number() {
             );
         }
         for (path, earlier) in &stored {
-            if let Some(lost) = lost_line(&name, earlier, &current) {
+            if let Some(lost) =
+                lost_line(&name, earlier, &without_new_packets(&name, earlier, &current))
+            {
                 panic!(
                     "{} needs a new number, or this line unchanged: {lost}\n\
                      Delete the added folder, and {REMEDY}",
@@ -88,6 +91,20 @@ fn further_listing_may_change_only_toml_files() {
     assert!(lost("backup-1.types", "struct id", "struct id, note"));
 }
 
+#[test]
+fn wire_may_only_append_packets_and_causes() {
+    let earlier = "packet: enum A, Explanation\npacket.A: u8\npacket.Explanation.1.cause: enum x\nmessage: enum M\n";
+    let passes = |from, to| {
+        without_new_packets("wire-1.types", earlier, &earlier.replace(from, to)) == earlier
+    };
+
+    assert!(passes("Explanation\n", "Explanation, B\npacket.B: struct id\npacket.B.id: u8\n"));
+    assert!(passes("enum x\n", "enum x, y\npacket.Explanation.1.cause.y: unit\n"));
+    assert!(!passes("enum A", "enum B, A"));
+    assert!(!passes("A: u8", "A: u16"));
+    assert!(!passes("enum M", "enum M, N"));
+}
+
 /// Writes into a new folder each listing that differs from its newest one in the `earlier` folders.
 pub fn write(folder: &Path, earlier: &[PathBuf]) {
     for (name, text) in listings() {
@@ -101,6 +118,31 @@ pub fn write(folder: &Path, earlier: &[PathBuf]) {
 fn stored_listings(name: &str, folders: &[PathBuf]) -> impl Iterator<Item = (PathBuf, String)> {
     let paths = folders.iter().map(move |folder| folder.join(name)).filter(|path| path.exists());
     paths.map(|path| (path.clone(), fs::read_to_string(path).unwrap()))
+}
+
+/// Removes from a listing the packets and causes that were appended since the `earlier` one. They need no new
+/// number, because programs drop a packet that they cannot read.
+fn without_new_packets(name: &str, earlier: &str, current: &str) -> String {
+    if !name.starts_with("wire-") {
+        return current.into();
+    }
+
+    let mut lines: Vec<_> = current.lines().collect();
+    for path in ["packet", "packet.Explanation.1.cause"] {
+        let head = format!("{path}: enum ");
+        let Some(known) = earlier.lines().find(|line| line.starts_with(&head)) else { continue };
+        let Some(at) = lines.iter().position(|line| line.starts_with(&head)) else { continue };
+        let Some(appended) = lines[at].strip_prefix(&format!("{known}, ")) else { continue };
+
+        lines[at] = known;
+        for variant in appended.split(", ") {
+            let own = format!("{path}.{variant}");
+            lines.retain(|line| {
+                !line.strip_prefix(&own).is_some_and(|rest| rest.starts_with(['.', ':']))
+            });
+        }
+    }
+    lines.join("\n") + "\n"
 }
 
 /// Returns a line of an earlier listing that no longer holds.

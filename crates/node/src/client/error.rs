@@ -6,14 +6,14 @@
 
 use crate::{
     client::OPERATIONS_MAX,
-    wire::{EncodeError, WIRE_VERSION},
+    wire::{Cause, EncodeError, Explanation, WIRE_VERSION},
 };
 use chinwag_proto::{
     Refusal,
     causal::{ReplicaId, RequestId},
     storage::encoding::DataError,
 };
-use std::{borrow::Cow, fmt};
+use std::{borrow::Cow, fmt, ops::Deref};
 
 /// Updates that a session has seen, but that the replicas lack, so that its request cannot be served.
 ///
@@ -82,6 +82,35 @@ impl fmt::Display for UnavailableDependencies {
     }
 }
 
+/// The reason for which the service has declined an ordered update. It dereferences to the text.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Decline {
+    pub(crate) reason: String,
+    pub(crate) key: Option<String>,
+}
+
+impl Decline {
+    /// Returns the key whose value has led to the decision, if the decided operation has a condition on
+    /// exactly one: see [`Service::keys_of_condition`](chinwag_proto::service::Service::keys_of_condition).
+    pub fn key(&self) -> Option<&str> {
+        self.key.as_deref()
+    }
+}
+
+impl Deref for Decline {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.reason
+    }
+}
+
+impl fmt::Display for Decline {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.reason.fmt(f)
+    }
+}
+
 /// Why a request did not succeed.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum ClientError {
@@ -91,9 +120,9 @@ pub enum ClientError {
     /// Nothing was sent: the request cannot be encoded, or would not arrive unchanged.
     #[error("not sent: the request cannot be encoded and decoded again: {0}")]
     UnencodableRequest(DataError),
-    /// The update has no effect, for this reason. Either
+    /// The request has no effect, for this reason. Either
     /// [`Service::validate`](chinwag_proto::service::Service::validate) refuses it, or the store does,
-    /// because it would lose data.
+    /// because it would lose data or meets another kind of value.
     #[error("invalid operation, without effect: {0}")]
     Invalid(String),
     /// The answer does not fit the types of this program.
@@ -102,6 +131,17 @@ pub enum ClientError {
     /// The request was refused, and has no effect. For an update, every copy that was sent was refused.
     #[error("refused, without effect: {}", explain(*.0))]
     Refused(Refusal),
+    /// The request was refused like a [`ClientError::Refused`] one, and the replica has named a cause that
+    /// lies in its own state, such as [`Cause::Overdue`].
+    #[error("refused, without effect: {text}")]
+    Unavailable {
+        /// The refusal, which says what a client that does not know the cause should do.
+        refusal: Refusal,
+        /// The cause.
+        cause: Cause,
+        /// The cause and its remedy, for the user.
+        text: String,
+    },
     /// The replicas speak another version of the protocol, so the request has no effect.
     #[error(
         "refused, without effect: the replica speaks wire format {replica}, and this program \
@@ -114,7 +154,7 @@ pub enum ClientError {
     /// The service refused the update because of its data, for this reason: see
     /// [`Service::refusal`](chinwag_proto::service::Service::refusal). It has no effect, and never will have.
     #[error("declined, without effect: {0}")]
-    Declined(String),
+    Declined(Decline),
     /// Nothing was sent: none of these host names of replicas could be resolved.
     #[error(
         "not sent: {}. Correct `replicas` in the config file, or check the name server",
@@ -217,7 +257,7 @@ pub enum ClientError {
     /// This includes a refused update, if another copy of it got no reply. The session does not retry after
     /// [`Refusal::ServiceFailed`], [`Refusal::Invalid`] and [`Refusal::OutsideWindow`], so its later updates
     /// can overtake this one.
-    #[error("update {id} may or may not take effect: {}", unknown_cause(*.is_ordered, .refused, .missing))]
+    #[error("update {id} may or may not take effect: {}", unknown_cause(*.is_ordered, *.refused, *.cause, .missing))]
     OutcomeUnknown {
         /// The update.
         id: RequestId,
@@ -225,12 +265,35 @@ pub enum ClientError {
         is_ordered: bool,
         /// Why a replica refused it, if one did.
         refused: Option<Refusal>,
+        /// The cause of that refusal, if the replica has named one.
+        cause: Option<Cause>,
         /// The dependencies that are missing, if this is the reason.
         missing: Option<UnavailableDependencies>,
     },
 }
 
 impl ClientError {
+    /// Returns the error of a request that a replica has refused, with the explanation that it has sent.
+    #[doc(hidden)]
+    pub fn from_refusal(refusal: Refusal, explanation: Option<&Explanation>) -> Self {
+        let Some(explanation) = explanation.filter(|one| one.cause().explains(refusal)) else {
+            return Self::Refused(refusal);
+        };
+
+        match explanation.cause() {
+            Cause::Service => Self::Invalid(explanation.text()),
+            cause => Self::Unavailable { refusal, cause, text: explanation.text() },
+        }
+    }
+
+    /// Returns the refusal in [`ClientError::Refused`] and [`ClientError::Unavailable`].
+    pub fn refusal(&self) -> Option<Refusal> {
+        match self {
+            Self::Refused(refusal) | Self::Unavailable { refusal, .. } => Some(*refusal),
+            _ => None,
+        }
+    }
+
     /// Returns whether the request certainly has no effect, now or later.
     pub fn had_no_effect(&self) -> bool {
         !matches!(self, Self::OutcomeUnknown { .. } | Self::SessionLost { may_take_effect: true })
@@ -275,7 +338,8 @@ fn no_address(names: &[String]) -> String {
 /// Explains to the user why the outcome of an update is unknown.
 fn unknown_cause(
     is_ordered: bool,
-    refused: &Option<Refusal>,
+    refused: Option<Refusal>,
+    cause: Option<Cause>,
     missing: &Option<UnavailableDependencies>,
 ) -> String {
     let cause = match refused {
@@ -285,7 +349,8 @@ fn unknown_cause(
                 .into()
         }
         None => "no reply in time".into(),
-        Some(reason) => format!("one attempt was refused: {}", explain(*reason)),
+        Some(_) if let Some(cause) = cause => format!("one attempt was refused: {}", cause.text()),
+        Some(reason) => format!("one attempt was refused: {}", explain(reason)),
     };
 
     match missing {
@@ -321,10 +386,7 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "the replica cannot decode the request, or cannot encode the answer. Check that it has the same \
              types as this client, and that the answer is not nested too deeply"
         }
-        Refusal::Invalid => {
-            "the service of the replica finds the operation invalid. In the store, the key may have another \
-             kind of value. A client with the same program as the replica shows other reasons"
-        }
+        Refusal::Invalid => Cause::Service.text(),
         Refusal::ServiceFailed | Refusal::DecisionFailed => {
             "the service panicked on this request. `chinwag doctor` and the log of the replica show the panic"
         }
@@ -332,27 +394,20 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
             "the request would wait for a stored update on which the service has panicked. `chinwag doctor` \
              shows that update"
         }
-        Refusal::ReadOnly => {
-            "the replica takes no updates, because it is a read replica, is stopping, or is leaving \
-             the cluster"
-        }
+        Refusal::ReadOnly => "the replica takes no updates at present. Use another replica",
         Refusal::Outdated => {
             "the replica has a value that the update should replace, but its session token does not cover \
              that value. Send a new update with the token of this response"
         }
         Refusal::NoQuorum => {
             "the replica cannot reach a quorum, which conditions, locks, fresh reads and other ordered \
-             updates need, and without which it may be unable to remove an expired value that a query \
-             reads. `chinwag doctor` shows the broken links"
+             updates need. `chinwag doctor` shows the broken links"
         }
         Refusal::MissingDependency => {
-            "this session has seen an update that the replica lacks: the replica cannot reach its origin or \
-             has lost data, or the session belongs to another cluster"
+            "this session has seen updates that the replica has not received. Try again later"
         }
         Refusal::Overloaded => {
-            "too many requests are waiting, at the replica or in this client, or updates of this client made \
-             the service panic, or the replica cannot remove an expired value that the query reads. Try \
-             again later"
+            "too many requests are waiting, at the replica or in this client. Try again later"
         }
         Refusal::OutsideWindow { .. } => {
             "the update or its session token is too old for the replica, or the replica has been cut off \
@@ -360,8 +415,8 @@ fn explain(reason: Refusal) -> Cow<'static, str> {
              effect"
         }
         Refusal::Damaged => {
-            "its rows for this request are damaged, or an audit has outvoted its value. Use another \
-             replica, and run `chinwag doctor` for the remedy"
+            "its rows for this request are damaged. Use another replica, and run `chinwag doctor` for the \
+             remedy"
         }
         Refusal::DiskFull => "its disk is full",
         Refusal::UnknownSession => {

@@ -7,8 +7,8 @@
 //! than the ones before it.
 
 use crate::client::{Acknowledged, ClientError, REQUEST_TIMEOUT};
-use chinwag_proto::{Refusal, service::Service};
-use chinwag_service::store::{Condition, Store, StoreAnswer, StoreOp, StoreValue};
+use chinwag_proto::Refusal;
+use chinwag_service::store::{Condition, StoreAnswer, StoreOp, StoreValue};
 use std::{
     fmt,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -206,6 +206,7 @@ impl Acquisition {
                 ClientError::OutcomeUnknown { .. }
                 | ClientError::EarlierUpdatePending
                 | ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly)
+                | ClientError::Unavailable { refusal: Refusal::ReadOnly, .. }
                 | ClientError::TimedOut { .. },
             ) => {
                 self.backoff = (last_backoff * 2).min(RETRY_BACKOFF_MAX);
@@ -473,11 +474,7 @@ impl HeldLease {
 
 /// Returns whether this condition is the reason for the error of an update.
 pub fn is_declined_by(error: &ClientError, condition: &Condition) -> bool {
-    let ClientError::Declined(reason) = error else { return false };
-
-    // The error carries only a text, so compare it with the text that the store gives for this key.
-    let expected = Store::refusal(&StoreOp::Unexpected(condition.key().into()));
-    expected.is_some_and(|expected| reason.starts_with(&expected))
+    matches!(error, ClientError::Declined(decline) if decline.key() == Some(condition.key()))
 }
 
 /// The parameters that all updates of one lease share.
@@ -708,8 +705,9 @@ mod tests {
         let (holding, start) = holding();
 
         let is_held = ["other", "k"].map(|key| {
-            let reason = Store::refusal(&StoreOp::Unexpected(key.into())).unwrap();
-            holding.on_guarded_error(start, ClientError::Declined(reason));
+            let decline =
+                crate::client::Decline { reason: "any text".into(), key: Some(key.into()) };
+            holding.on_guarded_error(start, ClientError::Declined(decline));
             holding.guarded(start, StoreOp::DeleteAll).is_ok()
         });
 

@@ -60,7 +60,7 @@ mod token_verifier;
 
 pub use dependencies::SessionKind;
 pub use directory::{HostName, KnownConfiguration, KnownReplica};
-pub use error::{ClientError, MissingUpdates, UnavailableDependencies};
+pub use error::{ClientError, Decline, MissingUpdates, UnavailableDependencies};
 pub use operation::{
     Acknowledged, CausalContext, Completion, IdempotencyKey, Operation, OperationId, Output,
     TokenReuse,
@@ -84,7 +84,7 @@ use crate::{
     protocol::{ErasedOp, ErasedQuery, ErasedService, FrontEndState, Message, Request},
     transport::{Address, KeyRole, Link},
     wire::{
-        Claim, Codec, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Relay,
+        Claim, Codec, Explanation, Header, Notification, POLL_QUERY_BYTES_MAX, Packet, Poll, Relay,
         SessionError, SessionToken, Since, Status, SubscribeError, TokenTime, Unreadable,
         WatchCursor, description, payload::Kind,
     },
@@ -96,7 +96,7 @@ use chinwag_proto::{
     service::{Service, ServiceTypes},
 };
 use std::{
-    collections::VecDeque,
+    collections::{BTreeMap, VecDeque, btree_map::Entry},
     net::SocketAddr,
     sync::{Arc, Weak},
     time::Duration,
@@ -162,6 +162,8 @@ pub struct Session {
     loss_count: u64,
     /// The leases that end with the session.
     leases: Vec<Weak<HeldLease>>,
+    /// The explanation that each replica has sent for its next reply.
+    explanations: BTreeMap<Contact, (RequestId, Explanation)>,
     /// The messages for [`Session::poll_transmit`].
     outbox: VecDeque<Transmit>,
     /// The number of the next operation. It only grows, so identifiers give the order of submission.
@@ -192,6 +194,7 @@ impl Session {
             dependency_check: None,
             loss_count: 0,
             leases: Vec::new(),
+            explanations: BTreeMap::new(),
             next_operation: 0,
             directory_version: 0,
             setup,
@@ -661,7 +664,8 @@ impl Session {
     ///
     /// Fails if the query is invalid or too large, or if the token or cursor in `since` is invalid.
     pub fn subscribe(&mut self, query: &ErasedQuery, since: Since) -> Result<(), SubscribeError> {
-        ErasedService::validate_subscription(query).map_err(SubscribeError::Invalid)?;
+        (ErasedService::STORE_HOOKS.validate_subscription)(query)
+            .map_err(SubscribeError::Invalid)?;
         let query = query.encode_checked().map_err(SubscribeError::Encoding)?;
         if query.len() > POLL_QUERY_BYTES_MAX {
             return Err(SubscribeError::QueryTooLarge);
@@ -958,23 +962,36 @@ impl Session {
         header: &Header,
         packet: Packet,
     ) {
+        let explanation = self.take_explanation(sender, &packet);
+
         let Split { requests, subscription, mut cx } = self.split(now);
         match packet {
+            Packet::Explanation(id, explanation) => {
+                self.explanations.insert(sender, (id, explanation));
+            }
             Packet::Message(message) => {
                 // `is_usable` lets some replies of other senders pass. But the session adds `value_ts` to its
                 // dependencies, so it takes that only from an accepted one.
                 let is_trusted = verdict == Verdict::Accepted;
                 let value_ts = if is_trusted { header.value_ts.as_ref() } else { None };
-                requests.on_message(&mut cx, sender, message, value_ts);
+                requests.on_message(&mut cx, sender, message, value_ts, explanation);
             }
             Packet::Declined { id, ts, reason } => {
-                requests.dispatcher_mut().on_declined(&mut cx, sender, id, ts, reason);
+                let decline = Decline { reason, key: None };
+                requests.dispatcher_mut().on_declined(
+                    &mut cx,
+                    sender,
+                    id,
+                    ts,
+                    decline,
+                    explanation,
+                );
             }
             Packet::AnswerTooLarge { id, bytes } => {
                 requests.dispatcher_mut().on_oversized_reply(id, bytes);
             }
             Packet::PollReply { id, result } => {
-                subscription.on_reply(sender, header, id, result);
+                subscription.on_reply(sender, header, id, result, explanation);
             }
             Packet::Status(round, status) => self.on_status(now, sender, round, status),
             // The member to which this session is bound has asked one of its peers for us.
@@ -986,6 +1003,21 @@ impl Session {
             // All other packets are for replicas or for tools.
             _ => {}
         }
+    }
+
+    /// Returns the explanation that has preceded a reply. Polls and requests can have the same identifier, so
+    /// an explanation is only for the next such reply of its sender.
+    fn take_explanation(&mut self, sender: Contact, packet: &Packet) -> Option<Explanation> {
+        let (Packet::Message(Message::Refused { id, .. } | Message::UpdateReply { id, .. })
+        | Packet::Declined { id, .. }
+        | Packet::PollReply { id, .. }) = packet
+        else {
+            return None;
+        };
+
+        // A long reply has a stream of its own, and can arrive between the two.
+        let Entry::Occupied(entry) = self.explanations.entry(sender) else { return None };
+        (entry.get().0 == *id).then(|| entry.remove().1)
     }
 
     /// Passes the status of a replica to all parts that use it. `round` identifies the status request.

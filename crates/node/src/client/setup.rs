@@ -81,7 +81,7 @@ impl ClientSetup {
             is_shared: true,
             begins_at_nearest: true,
             builds_on_latest: true,
-            replaces_latest: codec.service.replaces_latest,
+            replaces_latest: codec.service.store_hooks.replaces_latest,
         }
     }
 

@@ -32,9 +32,9 @@ use crate::{
         ClientError, Completion, Contact, OperationId, Output, Replicas, Route, SessionParts,
     },
     wire::{
-        Claim, Codec, CursorProof, Header, Notification, NotificationKind, POLL_HELD_FOR,
-        PROGRESS_INTERVAL_MIN, Poll, PollError, PollResult, ResumePoint, SessionError,
-        SessionToken,
+        Claim, Codec, CursorProof, Explanation, Header, Notification, NotificationKind,
+        POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError, PollResult, ResumePoint,
+        SessionError, SessionToken,
     },
 };
 use chinwag_proto::{
@@ -94,7 +94,7 @@ struct PollState {
     /// The number of attempts that have timed out since the last notification or the last reported timeout.
     failures: u32,
     /// The latest refusal of these attempts, which becomes the error if no replica serves the poll.
-    refusal: Option<Refusal>,
+    refusal: Option<ClientError>,
     /// How many updates the last cursor given to the caller covers. This limits the rate of progress
     /// notifications. It is `None` after a timeout, so that the caller learns immediately when a replica
     /// answers again.
@@ -132,6 +132,8 @@ struct Reply {
     version: u32,
     /// A [`PollResult`], followed by the notification if there is one.
     bytes: Vec<u8>,
+    /// The cause, if the result is a refusal and the sender has named one.
+    explanation: Option<Explanation>,
 }
 
 /// A decoded reply that contains a notification.
@@ -293,12 +295,20 @@ impl Subscription {
     }
 
     /// Stores the reply to the current poll, and ignores replies to earlier ones.
-    pub fn on_reply(&mut self, sender: Contact, header: &Header, id: RequestId, bytes: Vec<u8>) {
+    pub fn on_reply(
+        &mut self,
+        sender: Contact,
+        header: &Header,
+        id: RequestId,
+        bytes: Vec<u8>,
+        explanation: Option<Explanation>,
+    ) {
         if let Some(state) = &mut self.state
             && state.poll.id == id
         {
             let Header { timeline, types, .. } = *header;
-            state.reply = Some(Reply { sender, timeline, version: types.version, bytes });
+            state.reply =
+                Some(Reply { sender, timeline, version: types.version, bytes, explanation });
         }
     }
 
@@ -405,10 +415,11 @@ impl PollState {
                 let peer = cx.replicas.address(reply.sender);
                 debug!(id = %self.poll.id, ?peer, ?reason, "a replica refused a poll");
 
+                let error = ClientError::from_refusal(reason, reply.explanation.as_ref());
                 if self.is_final_refusal(reason, reply.timeline) {
-                    return Err(ClientError::Refused(reason));
+                    return Err(error);
                 }
-                self.refusal = Some(reason);
+                self.refusal = Some(error);
                 return Ok(None);
             }
         };
@@ -426,7 +437,7 @@ impl PollState {
     /// Returns whether it is useless to try other replicas after this refusal by one in `timeline`.
     fn is_final_refusal(&self, reason: Refusal, timeline: Timeline) -> bool {
         // The other replicas run the same service.
-        if matches!(reason, Refusal::Encoding | Refusal::ServiceFailed) {
+        if matches!(reason, Refusal::Encoding | Refusal::Invalid | Refusal::ServiceFailed) {
             return true;
         }
 
@@ -555,8 +566,8 @@ impl PollState {
         self.failures = 0;
         self.reported_updates = None;
 
-        if let Some(reason) = self.refusal.take() {
-            return ClientError::Refused(reason);
+        if let Some(error) = self.refusal.take() {
+            return error;
         }
         if let Some(error) = replicas.address_error() {
             return error;

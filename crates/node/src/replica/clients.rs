@@ -87,6 +87,10 @@ impl Clients {
         self.recent.get(&id).or_else(|| self.earlier.get(&id)).copied()
     }
 
+    pub fn held_replies(&self) -> &HeldReplies<Duration> {
+        &self.held_replies
+    }
+
     /// Holds the reply to an update if too few replicas have the update. Returns whether it must wait.
     pub fn hold_reply(
         &mut self,

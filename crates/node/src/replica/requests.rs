@@ -61,6 +61,7 @@ impl Host {
         let is_foreign = matches!(sender, Sender::FrontEnd(_))
             && self.cx.outbox.codec().names_other_cluster(header);
         let is_installing = self.role.is_member() && self.installer.is_installing();
+        let reads_overdue = self.reads_overdue(&message);
         let candidate = admission::Candidate {
             envelope,
             message: &message,
@@ -69,7 +70,9 @@ impl Host {
             has_unreachable_dependency: self.has_unreachable_dependency(&message),
             is_stopping: self.handover.is_some(),
             is_outvoted: self.audits.is_outvoted(),
-            overdue_refusal: self.overdue_refusal(&message),
+            reads_overdue,
+            // Only this refusal needs it, and most requests should not pay for it.
+            is_isolated: reads_overdue && self.is_isolated(),
             can_order: self.peers.can_order(envelope.now),
         };
 
@@ -112,10 +115,13 @@ impl Host {
         let sender = envelope.header.sender;
         let replica_ts = self.cx.machine.durable().replica_ts();
 
-        if let Message::Update(update) = &message
-            && ErasedService::may_set_deadline(&update.op)
-        {
-            self.expiry.on_update(now, update.time_ms);
+        let mut asked = None;
+        if let Message::Update(update) = &message {
+            if ErasedService::may_set_deadline(&update.op) {
+                self.expiry.on_update(now, update.time_ms);
+            }
+            self.explanations.on_update(update);
+            asked = Some((update.id, update.op.clone()));
         }
 
         // The step consumes the message, so first save the parts of gossip that are needed afterwards.
@@ -141,6 +147,12 @@ impl Host {
 
         self.step(NodeInput::Message(sender, message))?;
 
+        if let Some((id, op)) = asked
+            && let Some((_, Message::Refused { reason: Refusal::Invalid, .. })) =
+                self.cx.outbox.messages().last()
+        {
+            self.explanations.on_invalid(id, &op);
+        }
         if let Some((peer, claim, before)) = gossip {
             if let Some((peer_ts, report)) = report {
                 self.peers.on_trimmed(peer, report.trimmed.as_ref());
@@ -200,7 +212,11 @@ impl Host {
     /// Queues the refusal of a request, and counts it. `request` is `None` if the decoded request is not
     /// available.
     pub(super) fn refuse(&mut self, id: RequestId, denial: Denial, request: Option<&Message>) {
-        let Denial { reason, counted_as } = denial;
+        let Denial { reason, explanation, counted_as } = denial;
+        if let Some(explanation) = explanation {
+            self.explanations.insert(id, explanation);
+        }
+
         let mut fx = Effects::default();
         fx.sends.push((Destination::FrontEnd(id.client), Message::Refused { id, reason }));
         // Pull the update's missing dependencies, so that the client's retry can be accepted.
@@ -216,17 +232,11 @@ impl Host {
         }
     }
 
-    /// Returns the refusal of a query that may read a value which should have expired.
-    fn overdue_refusal(&self, message: &Message) -> Option<Refusal> {
-        let Message::Query { query, .. } = message else { return None };
-        if !ReplicaNode::reads_overdue(self.cx.machine.durable(), query, self.expiry.overdue_ms()?)
-        {
-            return None;
-        }
-
-        // A backlog of removals soon ends, but a partition does not. With `NoQuorum`, the client tries the
-        // other replicas, and then fails instead of retrying here until its timeout.
-        Some(if self.is_isolated() { Refusal::NoQuorum } else { Refusal::Overloaded })
+    /// Returns whether a message is a query that may read a value which should have expired.
+    fn reads_overdue(&self, message: &Message) -> bool {
+        let Message::Query { query, .. } = message else { return false };
+        let Some(now_ms) = self.expiry.overdue_ms() else { return false };
+        ReplicaNode::reads_overdue(self.cx.machine.durable(), query, now_ms)
     }
 
     /// Returns whether a message is an update with dependencies that this replica lacks and cannot get.

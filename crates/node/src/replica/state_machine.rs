@@ -117,7 +117,8 @@ impl StateMachine {
     pub fn value_ts_for(&self, reply: &Message) -> Option<&Timestamp> {
         let is_needed = match reply {
             Message::UpdateReply { decided: None, .. } => {
-                self.service().replaces_latest && self.node().replies_with_value_ts(self.durable())
+                self.service().store_hooks.replaces_latest
+                    && self.node().replies_with_value_ts(self.durable())
             }
             _ => matches!(reply, Message::Refused { reason: Refusal::Outdated, .. }),
         };
@@ -187,11 +188,11 @@ impl StateMachine {
             observer.query_blocked(id);
         }
 
-        for event in fx.events.drain(..) {
-            observer.event(&event);
+        for event in &fx.events {
+            observer.event(event);
             // Only a peer's report of lost data counts. A client can be wrong, and must not be able to stop a
             // replica.
-            if is_from_peer && let Event::StateLost { known, remembered } = event {
+            if is_from_peer && let Event::StateLost { known, remembered } = *event {
                 return Err(HostError::StateLost { origin: self.node.id, known, remembered });
             }
         }

@@ -8,7 +8,10 @@ use super::{
     role::Role,
     state_machine::{InterruptedStep, StepLimits},
 };
-use crate::protocol::{Change, ConsensusMessage, Effects, Input as NodeInput, Message};
+use crate::{
+    protocol::{Change, ConsensusMessage, Effects, Event, Input as NodeInput, Message},
+    wire::Explanation,
+};
 use chinwag_proto::{
     Destination, Refusal, Sender, Timer,
     causal::{GossipWindow, ReplicaId},
@@ -60,6 +63,12 @@ impl Host {
             fx.journal.is_empty() || !self.installer.is_installing(),
             "a step has changed the state that a snapshot is about to replace"
         );
+
+        for event in fx.events.drain(..) {
+            if let Event::QueryRefused { id, reason } = event {
+                self.explanations.insert(id, Explanation::from_service(reason));
+            }
+        }
 
         self.linger = if Linger::is_possible(self.cx.machine.state()) { linger } else { None };
         self.timers.on_step(now, self.cx.machine.state(), &mut fx);

@@ -189,7 +189,7 @@ impl Codec {
     ) -> Result<Vec<u8>, EncodeError> {
         let mut encoded = self.encode_answer(sender, id, ts, answer)?;
         if encoded.len() > self.answer_bytes_max()
-            && let Some(short) = ErasedService::shortened(answer)
+            && let Some(short) = (ErasedService::STORE_HOOKS.shortened)(answer)
         {
             encoded = self.encode_answer(sender, id, ts, &short)?;
         }

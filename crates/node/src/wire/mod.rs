@@ -7,7 +7,7 @@
 //! |---|---|
 //! | the layout of a message | `packet.rs`, `header.rs`, `payload.rs`, `outline.rs`, `flow.rs` |
 //! | encoding | `codec.rs`, `encoding.rs`, `fields.rs`, `compact.rs`, `versions.rs` |
-//! | checks and errors | `validate.rs`, `limits.rs`, `schema.rs`, `error.rs` |
+//! | checks and errors | `validate.rs`, `limits.rs`, `schema.rs`, `error.rs`, `cause.rs` |
 //! | session tokens | `token.rs`, `signature.rs` |
 //! | subscriptions | `poll.rs`, `notification.rs`, `watch_cursor.rs` |
 //! | snapshot transfer, with its chunk sizes and timeouts | `chunks.rs` |
@@ -20,6 +20,7 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 pub(crate) mod audit;
+mod cause;
 pub(crate) mod chunks;
 mod cluster_id;
 pub(crate) mod codec;
@@ -54,6 +55,7 @@ mod versions;
 pub(crate) mod watch_cursor;
 
 pub use audit::{AuditMessage, NoDigest, ValueReport};
+pub use cause::{Cause, Explanation};
 pub use chinwag_proto::service::ServiceTypes;
 pub use chunks::{
     CHUNK_BYTES_MAX, Chunk, ChunkRequest, IncomingSnapshot, SNAPSHOT_IDLE_TIMEOUT,

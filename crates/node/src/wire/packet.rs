@@ -6,8 +6,9 @@
 use crate::{
     protocol::Message,
     wire::{
-        AuditMessage, Chunk, ChunkRequest, ConfigurationReply, ConfigurationRequest, InstanceId,
-        Poll, ReadReplicaAnswer, ReadReplicaPoll, Rejection, Relay, Status, ValueReport,
+        AuditMessage, Chunk, ChunkRequest, ConfigurationReply, ConfigurationRequest, Explanation,
+        InstanceId, Poll, ReadReplicaAnswer, ReadReplicaPoll, Rejection, Relay, Status,
+        ValueReport,
     },
 };
 use chinwag_proto::{
@@ -156,6 +157,10 @@ pub enum Packet {
     Relay(Relay),
     /// The last packet of a member that stops cleanly.
     Stopped,
+    /// The cause for which the sender refuses or declines this request or poll in its next packet.
+    Explanation(RequestId, Explanation),
+    // The wire format grows by new variants here, because programs drop a packet that they do not know.
+    //
     // `outline.rs` encodes the variants with data of the service. The skipped variants must be the last ones,
     // because serde counts them when it writes, but not when it reads.
     /// A message of the protocol.

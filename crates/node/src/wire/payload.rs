@@ -102,6 +102,7 @@ fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
         Packet::LossesRequest => (Kind::ToReplica, "losses request"),
         Packet::AnswerTooLarge { .. } => (Kind::ToClient, "answer too large"),
         Packet::Declined { .. } => (Kind::ToClient, "declined"),
+        Packet::Explanation(..) => (Kind::ToClient, "explanation"),
         Packet::Status(..) => (Kind::ToClient, "status"),
         Packet::ValueReport(..) => (Kind::ToClient, "value report"),
         Packet::Losses(_) => (Kind::ToClient, "losses"),

@@ -55,7 +55,9 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
             ensure(key_bytes <= KEY_BYTES_MAX, DecodeError::TooLong)?;
             ensure(poll.query.len() <= POLL_QUERY_BYTES_MAX, DecodeError::TooLong)
         }
-        Packet::PollReply { id, .. } | Packet::AnswerTooLarge { id, .. } => request(*id, sender),
+        Packet::PollReply { id, .. }
+        | Packet::AnswerTooLarge { id, .. }
+        | Packet::Explanation(id, _) => request(*id, sender),
         Packet::Declined { id, ts, .. } => request(*id, sender).and(timestamp(ts, members)),
         Packet::Status(_, status)
         | Packet::Relay(Relay::FromPeer(_, status) | Relay::ToClient { status, .. }) => {

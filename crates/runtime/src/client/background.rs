@@ -214,6 +214,7 @@ impl Barrier {
                 id: state.queue[0].id,
                 is_ordered: false,
                 refused: self.shared.driver.lock().connection.session.last_refusal(),
+                cause: None,
                 missing: None,
             });
         }

@@ -52,12 +52,12 @@ queries! {
     /// Returns whether the set of a key has this element.
     contains(key: &str, element: &str) -> bool {
         StoreQuery::Element { key: key.into(), name: element.into() },
-        StoreAnswer::Values(values) => values.iter().any(|value| matches!(value, StoreValue::Set(_)))
+        StoreAnswer::Values(values) => find_kind(key, "set", values, only_element)?.is_some()
     }
     /// Returns one field of the map of a key.
     get_field(key: &str, field: &str) -> Option<String> {
         StoreQuery::Element { key: key.into(), name: field.into() },
-        StoreAnswer::Values(values) => values.into_iter().find_map(only_field)
+        StoreAnswer::Values(values) => find_kind(key, "map", values, only_field)?
     }
     /// Returns the number of elements of the set, map or list of a key.
     length(key: &str) -> u64 {
@@ -84,6 +84,31 @@ queries! {
     parts(page: PartPage) -> Parts {
         StoreQuery::Parts(page), StoreAnswer::Parts(parts) => parts
     }
+}
+
+/// Returns what `select` finds in the answer to [`StoreQuery::Element`]. That query serves sets and maps, so
+/// only the client can tell that it has met the other one.
+fn find_kind(
+    key: &str,
+    wanted: &str,
+    values: Vec<StoreValue>,
+    select: fn(StoreValue) -> Option<String>,
+) -> Result<Option<String>, ClientError> {
+    if values.is_empty() {
+        return Ok(None);
+    }
+
+    match values.into_iter().find_map(select) {
+        Some(found) => Ok(Some(found)),
+        None => Err(ClientError::Invalid(format!(
+            "key {key:?} has another kind of value, and no {wanted}. Read it with `get`"
+        ))),
+    }
+}
+
+fn only_element(value: StoreValue) -> Option<String> {
+    let StoreValue::Set(elements) = value else { return None };
+    elements.into_iter().next()
 }
 
 fn only_field(value: StoreValue) -> Option<String> {

@@ -8,7 +8,11 @@ use axum::{
     },
     response::{IntoResponse, Response},
 };
-use chinwag_node::{client::ClientError, protocol::ServiceVTable, wire::SessionError};
+use chinwag_node::{
+    client::ClientError,
+    protocol::ServiceVTable,
+    wire::{Cause, SessionError},
+};
 use chinwag_proto::Refusal;
 use chinwag_service::dynamic::json;
 use serde::{Deserialize, Serialize};
@@ -27,6 +31,9 @@ pub struct Problem {
     status: u16,
     /// The kind of the error, for programs.
     code: Cow<'static, str>,
+    /// The cause that the replica has named. `code` says what to do, also to a client that does not know it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    cause: Option<Cause>,
     /// The error and its remedy, for people.
     message: String,
     /// Whether the update of this request may take effect, now or later.
@@ -48,6 +55,7 @@ impl Problem {
         Self {
             status: status.as_u16(),
             code: code.into(),
+            cause: None,
             message: message.into(),
             may_take_effect: false,
             not_issued: false,
@@ -94,6 +102,13 @@ impl Problem {
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", reason)
     }
 
+    /// Replaces a message that tells something about data which the client may not read.
+    pub fn without_data(self) -> Self {
+        let message = "refused, without effect, because of the stored data. A token that may read all keys \
+                       of this update is told the cause";
+        Self { message: message.into(), ..self }
+    }
+
     /// Adds the header, parameter or key that caused the error.
     pub fn at(self, place: &str) -> Self {
         Self { message: format!("{place}: {}", self.message), ..self }
@@ -116,28 +131,32 @@ impl From<ClientError> for Problem {
             ClientError::AnswerTooLarge { .. } => {
                 (StatusCode::UNPROCESSABLE_ENTITY, "answer_too_large")
             }
-            ClientError::Refused(reason) => match reason {
-                Refusal::NotPermitted => (StatusCode::FORBIDDEN, "forbidden"),
-                Refusal::Encoding => (StatusCode::UNPROCESSABLE_ENTITY, "encoding"),
-                Refusal::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
-                Refusal::ServiceFailed | Refusal::DecisionFailed => {
-                    (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")
+            ClientError::Refused(reason) | ClientError::Unavailable { refusal: reason, .. } => {
+                match reason {
+                    Refusal::NotPermitted => (StatusCode::FORBIDDEN, "forbidden"),
+                    Refusal::Encoding => (StatusCode::UNPROCESSABLE_ENTITY, "encoding"),
+                    Refusal::Invalid => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
+                    Refusal::ServiceFailed | Refusal::DecisionFailed => {
+                        (StatusCode::INTERNAL_SERVER_ERROR, "service_failed")
+                    }
+                    Refusal::DependencyFailed => (unavailable, "dependency_failed"),
+                    Refusal::Damaged => (unavailable, "damaged"),
+                    Refusal::ReadOnly => (unavailable, "read_only"),
+                    Refusal::NoQuorum => (unavailable, "no_quorum"),
+                    Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
+                    Refusal::Overloaded => (unavailable, "overloaded"),
+                    Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
+                    Refusal::Restored | Refusal::UnknownSession => {
+                        (StatusCode::GONE, "session_lost")
+                    }
+                    Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
+                    Refusal::Outdated => (StatusCode::PRECONDITION_REQUIRED, "token_outdated"),
+                    Refusal::OutsideWindow { .. } => {
+                        (StatusCode::PRECONDITION_REQUIRED, "token_expired")
+                    }
+                    Refusal::OtherVersion { .. } => (unavailable, "other_version"),
                 }
-                Refusal::DependencyFailed => (unavailable, "dependency_failed"),
-                Refusal::Damaged => (unavailable, "damaged"),
-                Refusal::ReadOnly => (unavailable, "read_only"),
-                Refusal::NoQuorum => (unavailable, "no_quorum"),
-                Refusal::MissingDependency => (unavailable, "dependency_unavailable"),
-                Refusal::Overloaded => (unavailable, "overloaded"),
-                Refusal::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "disk_full"),
-                Refusal::Restored | Refusal::UnknownSession => (StatusCode::GONE, "session_lost"),
-                Refusal::KeyReused => (StatusCode::UNPROCESSABLE_ENTITY, "key_reused"),
-                Refusal::Outdated => (StatusCode::PRECONDITION_REQUIRED, "token_outdated"),
-                Refusal::OutsideWindow { .. } => {
-                    (StatusCode::PRECONDITION_REQUIRED, "token_expired")
-                }
-                Refusal::OtherVersion { .. } => (unavailable, "other_version"),
-            },
+            }
             ClientError::Invalid(_) => (StatusCode::UNPROCESSABLE_ENTITY, "invalid_operation"),
             ClientError::Declined(_) => (StatusCode::CONFLICT, "declined"),
             ClientError::OtherWireVersion { .. } => (unavailable, "other_version"),
@@ -168,7 +187,9 @@ impl From<ClientError> for Problem {
 
         let may_take_effect = !error.had_no_effect();
         let not_issued = matches!(error, ClientError::Refused(Refusal::UnknownSession));
-        Self { may_take_effect, not_issued, ..Self::new(status, code, error.to_string()) }
+        let cause =
+            if let ClientError::Unavailable { cause, .. } = error { Some(cause) } else { None };
+        Self { cause, may_take_effect, not_issued, ..Self::new(status, code, error.to_string()) }
     }
 }
 
@@ -221,4 +242,19 @@ pub fn no_store(service: &ServiceVTable) -> Problem {
     let reason =
         format!("the service {} has no keys: use /v1/update and /v1/query", service.name());
     Problem::new(StatusCode::NOT_FOUND, "no_store", reason)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A client that follows the book fails its call at a code that it does not know.
+    #[test]
+    fn cause_stands_beside_the_code_of_its_refusal() {
+        let error = ClientError::from_refusal(Refusal::Overloaded, Some(&Cause::Overdue.into()));
+
+        let problem = serde_json::json!(Problem::from(error));
+
+        assert_eq!([&problem["code"], &problem["cause"]], ["overloaded", "overdue"]);
+    }
 }

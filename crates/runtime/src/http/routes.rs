@@ -41,7 +41,7 @@ use chinwag_node::{
 use chinwag_proto::{
     Refusal,
     causal::ReplicaId,
-    service::{Order, Service},
+    service::{Keys, Order, Service},
 };
 use chinwag_service::{
     dynamic::{
@@ -207,7 +207,8 @@ pub async fn run_update(
     let (update, key_memory) = check_request(api, rights, headers, original, source)?;
     let is_ordered = ErasedService::order(&update.op) != Order::Causal;
     let sent = SentUpdate {
-        ordered_op: if is_ordered { Some(update.op.clone()) } else { None },
+        is_ordered,
+        op: update.op.clone(),
         has_key: update.key.is_some(),
         reads_operations: source.is_none_or(|(_, version)| version.reads_operations()),
     };
@@ -223,7 +224,7 @@ pub async fn run_update(
 
     let memory = (head.extensions.get::<BodyMemory>().cloned(), key_memory);
     let (session, result) = session.send_update(operation, memory).await;
-    build_response(api, headers, &session, seen, &sent, result)
+    build_response(api, rights, headers, &session, seen, &sent, result)
 }
 
 /// An update that is valid and permitted, in the server's version of the service.
@@ -330,8 +331,8 @@ async fn choose_token(
 
 /// The facts about an update on which its response depends.
 struct SentUpdate {
-    /// The operation, if the update is ordered.
-    ordered_op: Option<ErasedOp>,
+    op: ErasedOp,
+    is_ordered: bool,
     has_key: bool,
     /// Whether the client can read the operations of the server's version.
     reads_operations: bool,
@@ -340,6 +341,7 @@ struct SentUpdate {
 /// Builds the response to an update from the cluster's result.
 fn build_response(
     api: &Sessions,
+    rights: &Rights,
     headers: &HeaderMap,
     session: &Session,
     seen: SessionTokens,
@@ -355,17 +357,17 @@ fn build_response(
             return Ok(seen.after(session).attach(preconditions::failed().into_response()));
         }
         Err(error) if needs_token => {
-            return Ok(seen.after(session).attach(Problem::from(error).into_response()));
+            let problem = problem_of_update(error, &sent.op, rights);
+            return Ok(seen.after(session).attach(problem.into_response()));
         }
         // Only this attempt is known to have failed. An earlier one may have reached another server, or this
         // one before a restart.
-        Err(error @ ClientError::Refused(Refusal::NoQuorum | Refusal::ReadOnly))
-            if sent.has_key =>
+        Err(error)
+            if sent.has_key
+                && (matches!(error.refusal(), Some(Refusal::NoQuorum | Refusal::ReadOnly))
+                    || matches!(error, ClientError::Invalid(_))) =>
         {
-            return Err(Problem::from(error).at("this attempt"));
-        }
-        Err(error @ ClientError::Invalid(_)) if sent.has_key => {
-            return Err(Problem::from(error).at("this attempt"));
+            return Err(problem_of_update(error, &sent.op, rights).at("this attempt"));
         }
         Err(ClientError::Refused(Refusal::NotPermitted))
             if api.credentials().has_read_replica_key() =>
@@ -374,16 +376,16 @@ fn build_response(
                           member, or to a gateway with a client key";
             return Err(Problem::new(StatusCode::FORBIDDEN, "forbidden", reason));
         }
-        Err(error) => return Err(error.into()),
+        Err(error) => return Err(problem_of_update(error, &sent.op, rights)),
     };
     api.note_served(session);
 
     let mut recorded = Recorded { id: ack.id, position: None, outcome: None };
-    if sent.ordered_op.is_some() {
+    if sent.is_ordered {
         recorded.position = Some(ack.ts.ordered().to_string());
     }
     // An outcome that equals the operation tells the client nothing new.
-    if sent.reads_operations && ack.outcome != sent.ordered_op {
+    if sent.reads_operations && ack.outcome.as_ref() != Some(&sent.op) {
         recorded.outcome = ack.outcome;
     }
 
@@ -396,6 +398,20 @@ fn build_response(
 
     let response = seen.after(session).respond(json_body(body)?);
     Ok((Extension(ack.id), response).into_response())
+}
+
+/// Converts the error of a valid update. The store names the key at fault, which would tell the client about
+/// a value that it may write but not read.
+fn problem_of_update(error: ClientError, op: &ErasedOp, rights: &Rights) -> Problem {
+    let revealed = match &error {
+        ClientError::Invalid(_) => ErasedService::keys_of_update(op),
+        ClientError::Declined(decline) => decline.key().map(Keys::One).into_iter().collect(),
+        _ => Vec::new(),
+    };
+
+    let is_secret = op.service().is::<Store>() && rights.check_read(&revealed).is_err();
+    let problem = Problem::from(error);
+    if is_secret { problem.without_data() } else { problem }
 }
 
 /// Checks the rights of the client, sends its query to the cluster, and lets `respond` make the response.
@@ -499,7 +515,7 @@ async fn issue_session_token(State(api): Api, rights: Rights, headers: HeaderMap
 
     if seen.is_empty() {
         session = session.share_catch_up(Some(Order::Causal)).await?;
-    } else if api.service().replaces_latest {
+    } else if api.service().store_hooks.replaces_latest {
         session.catch_up(Some(Order::Causal), Scope::Nearest).await?;
         // After the loss of a member, only a further reply shows whether the token's updates were kept.
         if let Err(SessionError::Unverified) =

@@ -102,7 +102,6 @@ pub async fn write(
     let preconditions = Preconditions::from_headers(&head.headers)?;
     let value = blob(&head.headers, read_body(body, api.body_bytes_max()).await?)?;
 
-    let expiring = ttl_ms.map(|ttl_ms| Version::from_expiring(&value, ttl_ms));
     let op = match (value, ttl_ms) {
         (Blob::Text(value), None) => StoreOp::Put { key, value },
         (value, ttl_ms) => StoreOp::Write { key, value, ttl_ms },
@@ -111,8 +110,7 @@ pub async fn write(
 
     let mut response = run_update(&api, &rights, &head, op, None).await?;
     if let Some(&id) = response.extensions().get::<RequestId>() {
-        let version = expiring.unwrap_or(Version::from_write(id));
-        response.headers_mut().insert(ETAG, preconditions::tag(version));
+        response.headers_mut().insert(ETAG, preconditions::tag(Version::from_write(id)));
     }
     Ok(response)
 }

@@ -114,6 +114,7 @@ impl From<ClientError> for End {
         if matches!(
             error,
             ClientError::Refused(Refusal::ServiceFailed | Refusal::OtherVersion { .. })
+                | ClientError::Invalid(_)
                 | ClientError::AnswerTooLarge { .. }
         ) {
             Self::Failed(error.into())

@@ -34,7 +34,7 @@ pub fn parse_query(
             let query =
                 json::parse_data(service, values[0].as_bytes()).map_err(Problem::invalid)?;
             let query = version.query(query)?;
-            ErasedService::validate_subscription(&query).map_err(Problem::invalid)?;
+            (ErasedService::STORE_HOOKS.validate_subscription)(&query).map_err(Problem::invalid)?;
             return Ok(query);
         }
         ["key"] => StoreQuery::Lookup(values.remove(0)),

@@ -60,7 +60,9 @@ impl Source {
         match self {
             Self::Replica(subscription, _) => {
                 match (subscription.next().await, subscription.failure()) {
-                    (None, Some(reason)) => Err(ClientError::Refused(reason)),
+                    (None, Some(reason)) => {
+                        Err(ClientError::from_refusal(reason, subscription.explanation().as_ref()))
+                    }
                     (next, _) => Ok(next),
                 }
             }

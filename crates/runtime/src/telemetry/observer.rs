@@ -471,7 +471,10 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
                     );
                 }
             }
-            Event::Acknowledged { .. } | Event::Answered { .. } | Event::Told { .. } => {}
+            Event::Acknowledged { .. }
+            | Event::Answered { .. }
+            | Event::Told { .. }
+            | Event::QueryRefused { .. } => {}
         }
     }
 }

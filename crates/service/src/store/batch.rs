@@ -50,6 +50,16 @@ impl ValueKind {
             | StoreOp::Unexpected(_) => None,
         }
     }
+
+    /// Returns the kind of collection from which an operation removes one element, if it does.
+    pub fn from_removal(op: &StoreOp) -> Option<Self> {
+        match op {
+            StoreOp::Remove { .. } => Some(Self::Set),
+            StoreOp::DeleteField { .. } => Some(Self::Map),
+            StoreOp::Pull { .. } => Some(Self::List),
+            _ => None,
+        }
+    }
 }
 
 /// Returns an equivalent list of changes, in which each key has at most one change of [`ValueKind::Whole`],

@@ -4,7 +4,7 @@
 //! The leader can put several updates into one *proposal*, so a condition must also account for the earlier
 //! updates of that proposal (`so_far`), which are decided but not yet applied.
 
-use super::{Blob, KeyRow, Store, StoreOp, batch::ValueKind};
+use super::{Blob, KeyRow, Store, StoreOp, admission::CollectionUse, batch::ValueKind};
 use chinwag_proto::{causal::RequestId, service::Keys, storage::Key};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, num::Wrapping, str::FromStr};
@@ -12,8 +12,7 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 /// Identifies the writes that make up the values of a key. As text and in JSON, it is 16 hexadecimal digits.
 ///
-/// All replicas with the same values have the same version. Writing the same text again gives a new version,
-/// unless both writes have the same time to live.
+/// All replicas with the same values have the same version. Writing the same text again gives a new version.
 /// Versions have no order. They are hashes, so two states have the same one with a probability of 2^-64.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Version(u64);
@@ -77,20 +76,10 @@ struct KeyState {
 }
 
 impl Version {
-    /// Returns the version of a key after the update `id` has written a value without a time to live. The
-    /// actual version differs if the key also has values of concurrent updates.
+    /// Returns the version of a key after the update `id` has written a text or bytes. The actual version
+    /// differs if the key also has values of concurrent updates.
     pub fn from_write(id: RequestId) -> Self {
         Self(Self::sum("", [id]).0)
-    }
-
-    /// Returns the version of a key whose only value has this time to live. It does not depend on the update,
-    /// so that writing the same value again, to extend its life, keeps the version.
-    #[doc(hidden)]
-    pub fn from_expiring(value: &Blob, ttl_ms: u64) -> Self {
-        Self(match value {
-            Blob::Text(text) => xxh3_64_with_seed(text.as_bytes(), ttl_ms),
-            Blob::Bytes(bytes) => xxh3_64_with_seed(bytes, !ttl_ms),
-        })
     }
 
     /// Returns the sum of the hashes of a row's writes. A sum is used because it does not depend on the order
@@ -130,24 +119,29 @@ impl KeyRow {
         let rows: Wrapping<u64> = collections.map(|stats| stats.version).sum();
         let folded = self.stats.as_ref().and_then(|all| all.folded.latest());
         let folded = folded.map_or(Wrapping(0), |folded| folded.version);
-        let texts: Wrapping<u64> = self.text_versions().map(Wrapping).sum();
+        let texts = Version::sum("", self.text.ids());
 
         Version((rows + folded + texts).0)
     }
 
     /// Returns a digest of the values for detecting renewals (see `watch.rs`), if the key has only texts and
-    /// bytes and one of them expires. Unlike the version, the digest depends on the order of the values.
+    /// bytes and one of them expires. Unlike the version, it stays the same if an expiring value is written
+    /// again, and depends on the order of the values.
     pub(super) fn digest_if_expiring(&self) -> Option<u64> {
-        let expires = self.text.values().any(|timed| timed.ttl_ms.is_some());
-        let chain = |digest, version: u64| xxh3_64_with_seed(&version.to_le_bytes(), digest);
-        (expires && self.stats.is_none()).then(|| self.text_versions().fold(0, chain))
-    }
+        if self.stats.is_some() || self.text.values().all(|timed| timed.ttl_ms.is_none()) {
+            return None;
+        }
 
-    fn text_versions(&self) -> impl Iterator<Item = u64> {
-        self.text.ids().zip(self.text.values()).map(|(id, timed)| match timed.ttl_ms {
-            Some(ttl_ms) => Version::from_expiring(&timed.value, ttl_ms).0,
-            None => Version::from_write(id).0,
-        })
+        let mut digest = 0;
+        for (id, timed) in self.text.ids().zip(self.text.values()) {
+            let own = match (&timed.value, timed.ttl_ms) {
+                (Blob::Text(text), Some(ttl_ms)) => xxh3_64_with_seed(text.as_bytes(), ttl_ms),
+                (Blob::Bytes(bytes), Some(ttl_ms)) => xxh3_64_with_seed(bytes, !ttl_ms),
+                (_, None) => Version::from_write(id).0,
+            };
+            digest = xxh3_64_with_seed(&own.to_le_bytes(), digest);
+        }
+        Some(digest)
     }
 }
 
@@ -207,13 +201,6 @@ impl KeyState {
             |text: Option<&String>| Self { is_present: true, text: text.cloned(), version: None };
 
         match change {
-            StoreOp::Write { value, ttl_ms: Some(ttl_ms), .. } => {
-                let text = if let Blob::Text(text) = value { Some(text) } else { None };
-                Some(Self {
-                    version: Some(Version::from_expiring(value, *ttl_ms)),
-                    ..present(text)
-                })
-            }
             StoreOp::Put { value, .. }
             | StoreOp::Write { value: Blob::Text(value), .. }
             | StoreOp::CompareAndSet { value: Some(value), .. } => Some(present(Some(value))),
@@ -248,8 +235,7 @@ impl StoreOp {
     /// update, because the change leaves some of the values of a key that the update tests.
     pub(super) fn is_undecidable_after(&self, change: &StoreOp) -> bool {
         let changes_queue = matches!(change, Self::Lock { .. } | Self::Unlock { .. });
-        let removes_element =
-            matches!(change, Self::Remove { .. } | Self::DeleteField { .. } | Self::Pull { .. });
+        let removes_element = ValueKind::from_removal(change).is_some();
         if !changes_queue && !removes_element {
             return false;
         }
@@ -260,12 +246,15 @@ impl StoreOp {
             condition.key() == key
                 && (removes_element || !matches!(condition, Condition::Holder { .. }))
         };
-        let adds_to = |own: &StoreOp| {
-            own.key() == key && ValueKind::from_op(own).is_some_and(|kind| kind != ValueKind::Whole)
+        // If the key has suited one removal, it also suits the next one from the same collection.
+        let depends_on_kind = |own: &StoreOp| {
+            let is_same_removal =
+                removes_element && ValueKind::from_removal(own) == ValueKind::from_removal(change);
+            own.key() == key && CollectionUse::from_change(own).is_some() && !is_same_removal
         };
         match self {
             Self::Batch { conditions, changes } => {
-                conditions.iter().any(tests) || changes.iter().any(adds_to)
+                conditions.iter().any(tests) || changes.iter().any(depends_on_kind)
             }
             Self::CompareAndSet { key: own, .. } => own == key,
             Self::Lock { key: own, .. } => own == key && removes_element,

@@ -3,8 +3,8 @@
 //! `locks.rs`.
 
 use super::{
-    Collections, Direction, ElementPage, KeyRow, Page, PagedQuery, Store, StoreOp, StoreQuery,
-    batch::ValueKind, counters::AdditionName,
+    Collections, Direction, ElementPage, KeyRow, Page, Store, StoreOp, StoreQuery,
+    batch::ValueKind, counters::AdditionName, pages::QueryView,
 };
 use crate::crdt::{Expiry, Place};
 use chinwag_proto::service::{AppliedUpdate, Recent};
@@ -63,24 +63,18 @@ impl Store {
             self.visible_row(key).is_some_and(|row| self.is_overdue(key, &row, now_ms))
         };
 
-        match query {
-            StoreQuery::Get(key)
-            | StoreQuery::Lookup(key)
-            | StoreQuery::Elements(ElementPage { key, .. })
-            | StoreQuery::Backward(PagedQuery::Elements(ElementPage { key, .. }))
-            | StoreQuery::Length(key)
-            | StoreQuery::Element { key, .. } => in_key(key),
-            StoreQuery::Read(keys) => keys.iter().any(in_key),
-            StoreQuery::Keys(page) | StoreQuery::Entries(page) | StoreQuery::Scan(page) => {
-                in_page(page, Direction::Forward)
-            }
-            StoreQuery::Backward(
-                PagedQuery::Keys(page) | PagedQuery::Entries(page) | PagedQuery::Scan(page),
-            ) => in_page(page, Direction::Backward),
+        match query.view() {
+            QueryView::Get(key)
+            | QueryView::Lookup(key)
+            | QueryView::Elements(ElementPage { key, .. }, _)
+            | QueryView::Length(key)
+            | QueryView::Element { key, .. } => in_key(key),
+            QueryView::Read(keys) => keys.iter().any(in_key),
+            QueryView::Page(_, page, direction) => in_page(page, direction),
             // These come with their deadlines.
-            StoreQuery::Parts(_) => false,
+            QueryView::Parts(_) => false,
             // A subscriber has all pages.
-            StoreQuery::Changes(prefix) => self.has_overdue_in_prefix(prefix, now_ms),
+            QueryView::Changes(prefix) => self.has_overdue_in_prefix(prefix, now_ms),
         }
     }
 

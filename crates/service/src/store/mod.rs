@@ -9,7 +9,8 @@
 //! | File | Subject |
 //! |---|---|
 //! | `requests.rs` | the operations, queries and answers. Start here |
-//! | `admission.rs` | the updates that a member refuses, because they would lose data |
+//! | `admission.rs` | the requests that a replica refuses, because they would lose data or mislead |
+//! | `hooks.rs` | the further functions that replicas and clients call |
 //! | `batch.rs`, `conditions.rs` | atomic batches; compare-and-set and the versions of keys |
 //! | `context.rs` | read-modify-write without consensus |
 //! | `collection.rs`, `elements.rs` | the rows of counters, sets, maps and lists, and their pagination |
@@ -29,6 +30,7 @@ mod counters;
 mod deletions;
 mod elements;
 mod expiry;
+mod hooks;
 mod locks;
 mod pages;
 mod parts;
@@ -51,22 +53,19 @@ pub use requests::{
 };
 pub use watch::Changes;
 
-use crate::crdt::{Data, Deadlines, Expiry, Place, Register, Timed};
-use admission::writes_on_stored_values;
+use crate::crdt::{Data, Deadlines, Place, Register, Timed};
+use admission::uses_of_stored_values;
 use batch::ValueKind;
 use chinwag_proto::{
     causal::{RequestId, Timestamp},
-    service::{
-        Admittance, AppliedUpdate, Encoding, Keys, Order, Recent, Refresh, Service, StaleCopy,
-        Timeout,
-    },
+    service::{AppliedUpdate, Encoding, Keys, Order, Recent, Service, StoreHooks, Timeout},
     storage::{KEY_BYTES_MAX, Table, Tables},
 };
 use collection::{Collection, CollectionStats};
 use counters::{AdditionName, FoldProgress, FoldedSum};
 use deletions::{Budget, Tombstones, VisibleStore};
 use derive_where::derive_where;
-use requests::abridged;
+use pages::QueryView;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use watch::Renewals;
@@ -96,10 +95,10 @@ const WHOLE_BYTES_MAX: i128 = (32 << 20) + (16 << 10);
 
 /// A map from keys to values of six kinds: text, bytes, counter, set, map and list.
 ///
-/// Keys need not be declared: `Add` creates a counter, and `Insert` creates a set. A member refuses them if
-/// the key has another kind of value, whereas `Put` replaces any value. Concurrent writes lose nothing: texts
-/// are kept side by side until a client that has seen them writes again, and all other changes merge. A key
-/// whose last element or text is deleted takes no memory.
+/// Keys need not be declared: `Add` creates a counter, and `Insert` creates a set. A replica refuses a
+/// request for a collection if the key has another kind of value, whereas `Put` replaces any value.
+/// Concurrent writes lose nothing: texts are kept side by side until a client that has seen them writes
+/// again, and all other changes merge. A key whose last element or text is deleted takes no memory.
 ///
 /// Each addition and each element has its own row in a [`Table`], so an operation does not read the other
 /// elements of its key. A deletion of any size takes effect immediately, and
@@ -212,7 +211,7 @@ impl Service for Store {
     const NAME: &str = "kv";
     const VERSION: u32 = 9;
     const COMPATIBLE_SINCE: u32 = 8;
-    const REPLACES_LATEST: bool = true;
+    const STORE_HOOKS: StoreHooks<Self> = hooks::HOOKS;
     const ENCODING: Encoding = Encoding::Compact;
     type Op = StoreOp;
     type Query = StoreQuery;
@@ -272,7 +271,7 @@ impl Service for Store {
             check_change(change)
                 .map_err(|reason| format!("change {number} of the batch: {reason}"))?;
         }
-        writes_on_stored_values(changes).map(drop)
+        uses_of_stored_values(changes).map(drop)
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
@@ -425,57 +424,6 @@ impl Service for Store {
         }
     }
 
-    fn validate_subscription(query: &StoreQuery) -> Result<(), String> {
-        if query.page().is_some() || matches!(query, StoreQuery::Parts(_)) {
-            return Err(
-                "a watch of `keys`, `entries`, `scan` or `parts` would show only one page: watch `changes` \
-                 of the prefix, which has all keys"
-                    .into(),
-            );
-        }
-        Ok(())
-    }
-
-    fn refresh(&self, query: &StoreQuery, copy: StaleCopy<'_>) -> Option<Refresh<StoreAnswer>> {
-        let StoreQuery::Changes(prefix) = query else { return None };
-        Some(self.refresh_prefix(prefix, copy))
-    }
-
-    fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
-        self.renewals.contains(update, key)
-    }
-
-    fn narrow(op: &StoreOp, query: &StoreQuery) -> Option<StoreOp> {
-        let parts = |change: &StoreOp| {
-            let part = |read: Keys<'_>| match change.changed_keys() {
-                Keys::Prefix(_) => StoreOp::Delete(read.prefix().into()),
-                Keys::One(_) => change.clone(),
-            };
-            query.keys_read_among(change.changed_keys()).into_iter().map(part).collect::<Vec<_>>()
-        };
-        let batch = |changes| StoreOp::Batch { conditions: Vec::new(), changes };
-        let is_read = |key: &str| !query.keys_read_among(Keys::One(key)).is_empty();
-
-        match op {
-            StoreOp::Expire(expiry) => {
-                let expired =
-                    expiry.expired.iter().filter(|entry| is_read(&entry.key)).cloned().collect();
-                Some(StoreOp::Expire(Expiry { expired, ..*expiry }))
-            }
-            StoreOp::Evict(all) => Some(StoreOp::Evict(
-                all.iter().filter(|entry| is_read(&entry.key)).cloned().collect(),
-            )),
-            StoreOp::Batch { changes, .. } | StoreOp::WithContext { changes, .. } => {
-                Some(batch(changes.iter().flat_map(parts).collect()))
-            }
-            StoreOp::DeletePrefix(_) | StoreOp::DeleteAll => match <[_; 1]>::try_from(parts(op)) {
-                Ok([only]) => Some(only),
-                Err(changes) => Some(batch(changes)),
-            },
-            _ => None,
-        }
-    }
-
     fn keys_of_update(op: &StoreOp) -> Vec<Keys<'_>> {
         match op {
             StoreOp::Expire(expiry) => {
@@ -504,68 +452,16 @@ impl Service for Store {
     }
 
     fn keys_of_query(query: &StoreQuery) -> Vec<Keys<'_>> {
-        match query {
-            StoreQuery::Get(key)
-            | StoreQuery::Lookup(key)
-            | StoreQuery::Elements(ElementPage { key, .. })
-            | StoreQuery::Backward(PagedQuery::Elements(ElementPage { key, .. }))
-            | StoreQuery::Length(key)
-            | StoreQuery::Element { key, .. } => vec![Keys::One(key)],
-            StoreQuery::Read(keys) => keys.iter().map(|key| Keys::One(key)).collect(),
-            StoreQuery::Keys(Page { prefix, .. })
-            | StoreQuery::Entries(Page { prefix, .. })
-            | StoreQuery::Scan(Page { prefix, .. })
-            | StoreQuery::Backward(
-                PagedQuery::Keys(Page { prefix, .. })
-                | PagedQuery::Entries(Page { prefix, .. })
-                | PagedQuery::Scan(Page { prefix, .. }),
-            )
-            | StoreQuery::Parts(PartPage { prefix, .. })
-            | StoreQuery::Changes(prefix) => vec![Keys::Prefix(prefix)],
-        }
-    }
-
-    fn shortened(answer: &StoreAnswer) -> Option<StoreAnswer> {
-        let shortened = |value: &StoreValue| match value.element_count() {
-            Some(_) => StoreValue::TooLarge(value.bytes() as u64),
-            None => value.clone(),
-        };
-
-        match answer {
-            StoreAnswer::Value(value) => Some(StoreAnswer::Value(value.as_ref().map(shortened))),
-            StoreAnswer::Values(values) => {
-                // An answer always has room for one page plus one value, so the latest value is not counted.
-                let earlier = values.iter().rev().skip(1);
-                let texts = earlier
-                    .filter(|value| matches!(value, StoreValue::Text(_) | StoreValue::Bytes(_)));
-                if texts.map(StoreValue::bytes).sum::<usize>() >= PAGE_BYTES {
-                    return Some(StoreAnswer::Values(abridged(values)));
-                }
-                Some(StoreAnswer::Values(values.iter().map(shortened).collect()))
-            }
-            StoreAnswer::Entries(entries) => {
-                // A large entry always ends its page.
-                let ((key, values), others) = entries.split_last()?;
-                Some(StoreAnswer::Entries([others, &[(key.clone(), abridged(values))]].concat()))
-            }
-            StoreAnswer::Items(items) => {
-                let mut items = items.clone();
-                let mut large =
-                    items.iter_mut().filter(|item| !item.is_plain() && item.bytes() >= PAGE_BYTES);
-
-                // Only one large value is sure to fit, so the other large items get placeholders.
-                let first = large.next()?;
-                first.values = abridged(&first.values);
-                for item in large {
-                    *item = item.with_placeholder();
-                }
-                Some(StoreAnswer::Items(items))
-            }
-            StoreAnswer::Keys(_)
-            | StoreAnswer::Elements(_)
-            | StoreAnswer::Changes(_)
-            | StoreAnswer::Length(_)
-            | StoreAnswer::Parts(_) => None,
+        match query.view() {
+            QueryView::Get(key)
+            | QueryView::Lookup(key)
+            | QueryView::Elements(ElementPage { key, .. }, _)
+            | QueryView::Length(key)
+            | QueryView::Element { key, .. } => vec![Keys::One(key)],
+            QueryView::Read(keys) => keys.iter().map(|key| Keys::One(key)).collect(),
+            QueryView::Page(_, Page { prefix, .. }, _)
+            | QueryView::Parts(PartPage { prefix, .. })
+            | QueryView::Changes(prefix) => vec![Keys::Prefix(prefix)],
         }
     }
 
@@ -606,37 +502,11 @@ impl Service for Store {
             return StoreOp::Unexpected(failed.key().into());
         }
 
-        let writes = writes_on_stored_values(op.changes()).unwrap_or_default();
-        match writes.into_iter().find(|write| self.has_other_kind(so_far, *write)) {
-            Some(write) => StoreOp::Unexpected(write.key.into()),
+        let uses = uses_of_stored_values(op.changes()).unwrap_or_default();
+        match uses.into_iter().find(|used| self.has_other_kind(so_far, *used)) {
+            Some(used) => StoreOp::Unexpected(used.key.into()),
             None => op.clone(),
         }
-    }
-
-    fn must_follow(op: &StoreOp, earlier: &StoreOp) -> bool {
-        earlier.changes().iter().any(|change| op.is_undecidable_after(change))
-    }
-
-    fn admits(&self, op: &StoreOp, prev: &Timestamp, applied: &Timestamp) -> Admittance {
-        // Only a valid batch has limits on the work.
-        let is_invalid = op.changes().len() > 1 && Self::validate(op).is_err();
-        match Self::order(op) {
-            _ if is_invalid => Admittance::No,
-            Order::Causal => self.admittance(op, prev, applied),
-            Order::Forced | Order::Immediate => Admittance::Yes,
-        }
-    }
-
-    fn explain_failure(op: &StoreOp, declined: Option<&str>) -> Option<String> {
-        match declined {
-            Some(reason) => admission::declined_for_kind(op, reason),
-            None if Self::order(op) == Order::Causal => admission::possible_causes(op),
-            None => None,
-        }
-    }
-
-    fn context(op: &StoreOp) -> Option<&Timestamp> {
-        if let StoreOp::WithContext { context, .. } = op { Some(context.ts()) } else { None }
     }
 
     fn is_decision(op: &StoreOp) -> bool {
@@ -669,25 +539,6 @@ impl Service for Store {
         op.changes().iter().any(has_ttl)
     }
 
-    /// Returns `true` only for plain writes and deletions whose `prev` covers all values of their keys.
-    /// Prefixes and collections can have too many rows to check, and the place of a new list element depends
-    /// on all of `prev`.
-    fn has_seen_enough(&self, op: &StoreOp, prev: &Timestamp) -> bool {
-        if matches!(op, StoreOp::WithContext { .. }) {
-            return false;
-        }
-
-        op.changes().iter().all(|change| {
-            let (StoreOp::Put { key, .. } | StoreOp::Write { key, .. } | StoreOp::Delete(key)) =
-                change
-            else {
-                return false;
-            };
-            let row = self.keys.rows.get(key);
-            row.is_none_or(|row| row.stats.is_none() && row.text.is_seen_by(prev))
-        })
-    }
-
     fn timeouts(&self) -> Vec<Timeout> {
         [self.lease_timeouts(), self.fold_timeouts()].concat()
     }
@@ -707,33 +558,25 @@ impl Service for Store {
     }
 
     fn answer(&self, query: &StoreQuery) -> StoreAnswer {
-        match query {
-            StoreQuery::Get(key) => StoreAnswer::Value(self.value(key)),
-            StoreQuery::Lookup(key) => {
+        match query.view() {
+            QueryView::Get(key) => StoreAnswer::Value(self.value(key)),
+            QueryView::Lookup(key) => {
                 let values = self.visible_row(key).map(|key_row| self.values(key, &key_row));
                 StoreAnswer::Values(values.unwrap_or_default())
             }
-            StoreQuery::Keys(page) => self.keys_in(page, Direction::Forward),
-            StoreQuery::Entries(page) => self.entries_in(page, Direction::Forward),
-            StoreQuery::Scan(page) => self.items_in(page, Direction::Forward),
-            StoreQuery::Read(keys) => StoreAnswer::Items(self.read(keys)),
-            StoreQuery::Changes(prefix) => {
+            QueryView::Page(content, page, direction) => {
+                self.page_of_keys(content, page, direction)
+            }
+            QueryView::Read(keys) => StoreAnswer::Items(self.read(keys)),
+            QueryView::Changes(prefix) => {
                 self.answer(&StoreQuery::Scan(Page { prefix: prefix.clone(), ..Page::default() }))
             }
-            StoreQuery::Elements(page) => {
-                StoreAnswer::Elements(self.elements(page, Direction::Forward))
+            QueryView::Elements(page, direction) => {
+                StoreAnswer::Elements(self.elements(page, direction))
             }
-            StoreQuery::Backward(query) => match query {
-                PagedQuery::Keys(page) => self.keys_in(page, Direction::Backward),
-                PagedQuery::Entries(page) => self.entries_in(page, Direction::Backward),
-                PagedQuery::Scan(page) => self.items_in(page, Direction::Backward),
-                PagedQuery::Elements(page) => {
-                    StoreAnswer::Elements(self.elements(page, Direction::Backward))
-                }
-            },
-            StoreQuery::Length(key) => StoreAnswer::Length(self.stats(key).element_count()),
-            StoreQuery::Parts(page) => StoreAnswer::Parts(self.parts(page)),
-            StoreQuery::Element { key, name } => {
+            QueryView::Length(key) => StoreAnswer::Length(self.stats(key).element_count()),
+            QueryView::Parts(page) => StoreAnswer::Parts(self.parts(page)),
+            QueryView::Element { key, name } => {
                 let Collections { sets, maps, .. } = &self.collections;
                 let element = sets.get(key, name, &self.tombstones.hiding(key, ValueKind::Set));
                 let element = element.map(|()| StoreValue::Set(vec![name.clone()]));

@@ -47,6 +47,29 @@ pub enum PagedQuery {
     Elements(ElementPage),
 }
 
+/// A borrowed [`StoreQuery`], in which a page has one form for both directions. The encoding, which cannot
+/// change, has two.
+#[derive(Clone, Copy)]
+pub(super) enum QueryView<'a> {
+    Get(&'a String),
+    Lookup(&'a String),
+    Read(&'a [String]),
+    Page(PageContent, &'a Page, Direction),
+    Changes(&'a String),
+    Parts(&'a PartPage),
+    Elements(&'a ElementPage, Direction),
+    Element { key: &'a String, name: &'a String },
+    Length(&'a String),
+}
+
+/// What a page has for each of its keys.
+#[derive(Clone, Copy)]
+pub(super) enum PageContent {
+    Keys,
+    Entries,
+    Items,
+}
+
 impl PagedQuery {
     /// Returns the query that reads this page in a direction.
     pub fn going(self, direction: Direction) -> StoreQuery {
@@ -164,20 +187,50 @@ impl StoreQuery {
 
     /// Returns the page of a query for keys, entries or a scan.
     pub(super) fn page(&self) -> Option<&Page> {
+        let QueryView::Page(_, page, _) = self.view() else { return None };
+        Some(page)
+    }
+
+    pub(super) fn view(&self) -> QueryView<'_> {
+        use Direction::{Backward, Forward};
+
         match self {
-            Self::Keys(page)
-            | Self::Entries(page)
-            | Self::Scan(page)
-            | Self::Backward(
-                PagedQuery::Keys(page) | PagedQuery::Entries(page) | PagedQuery::Scan(page),
-            ) => Some(page),
-            _ => None,
+            Self::Get(key) => QueryView::Get(key),
+            Self::Lookup(key) => QueryView::Lookup(key),
+            Self::Read(keys) => QueryView::Read(keys),
+            Self::Keys(page) => QueryView::Page(PageContent::Keys, page, Forward),
+            Self::Entries(page) => QueryView::Page(PageContent::Entries, page, Forward),
+            Self::Scan(page) => QueryView::Page(PageContent::Items, page, Forward),
+            Self::Elements(page) => QueryView::Elements(page, Forward),
+            Self::Backward(query) => match query {
+                PagedQuery::Keys(page) => QueryView::Page(PageContent::Keys, page, Backward),
+                PagedQuery::Entries(page) => QueryView::Page(PageContent::Entries, page, Backward),
+                PagedQuery::Scan(page) => QueryView::Page(PageContent::Items, page, Backward),
+                PagedQuery::Elements(page) => QueryView::Elements(page, Backward),
+            },
+            Self::Changes(prefix) => QueryView::Changes(prefix),
+            Self::Parts(page) => QueryView::Parts(page),
+            Self::Element { key, name } => QueryView::Element { key, name },
+            Self::Length(key) => QueryView::Length(key),
         }
     }
 }
 
 impl Store {
-    pub(super) fn keys_in(&self, page: &Page, direction: Direction) -> StoreAnswer {
+    pub(super) fn page_of_keys(
+        &self,
+        content: PageContent,
+        page: &Page,
+        direction: Direction,
+    ) -> StoreAnswer {
+        match content {
+            PageContent::Keys => self.keys_in(page, direction),
+            PageContent::Entries => self.entries_in(page, direction),
+            PageContent::Items => self.items_in(page, direction),
+        }
+    }
+
+    fn keys_in(&self, page: &Page, direction: Direction) -> StoreAnswer {
         // Without tombstones, every stored key is visible, so no value has to be read.
         if self.tombstones.is_empty() {
             let mut keys = self.keys.rows.range_keys(page.keys(direction));
@@ -187,13 +240,13 @@ impl Store {
         StoreAnswer::Keys(page.take(self.rows_in(page, direction).map(|(key, _)| key), String::len))
     }
 
-    pub(super) fn entries_in(&self, page: &Page, direction: Direction) -> StoreAnswer {
+    fn entries_in(&self, page: &Page, direction: Direction) -> StoreAnswer {
         let entries =
             self.rows_in(page, direction).map(|(key, row)| (key.clone(), self.values(&key, &row)));
         StoreAnswer::Entries(page.take(entries, entry_bytes))
     }
 
-    pub(super) fn items_in(&self, page: &Page, direction: Direction) -> StoreAnswer {
+    fn items_in(&self, page: &Page, direction: Direction) -> StoreAnswer {
         let items = self.rows_in(page, direction).map(|(key, row)| self.item(&key, &row));
         StoreAnswer::Items(page.take(items, Item::bytes))
     }

@@ -26,8 +26,7 @@ pub enum StoreOp {
         /// The new text.
         value: String,
     },
-    /// Deletes a key. The old sum of a busy counter can survive this or any other deletion, if it reaches the
-    /// other members more than 70 s late.
+    /// Deletes a key.
     Delete(String),
     /// Adds to a counter.
     Add {
@@ -400,10 +399,11 @@ pub enum StoreQuery {
     Keys(Page),
     /// The keys of a page, with their values.
     Entries(Page),
-    /// A page of the set, map or list of one key, and the number of all its elements.
+    /// A page of the set, map or list of one key, and the number of all its elements. The query fails if the
+    /// key has another kind of value.
     Elements(ElementPage),
     /// One element of a set or one field of a map. The answer is a set or map with only that element, or is
-    /// empty if there is no such element.
+    /// empty if there is no such element. The query fails if the key has another kind of value.
     Element {
         /// The key of the set or map.
         key: String,
@@ -429,7 +429,8 @@ pub enum StoreQuery {
     /// A page of keys or elements in descending order, such as the last entries of a list. It starts at the
     /// end, or else below its `after`.
     Backward(PagedQuery),
-    /// The number of elements of the set, map or list of one key.
+    /// The number of elements of the set, map or list of one key. The query fails if the key has another kind
+    /// of value.
     Length(String),
     /// All data under a prefix, page by page, with the time at which each part expires.
     Parts(PartPage),

@@ -4,6 +4,7 @@
 use super::*;
 use chinwag_proto::{
     causal::{ClientId, ReplicaId, Serial},
+    service::Admittance,
     storage::{EncodedRows, Rows},
 };
 use rand::{RngExt, SeedableRng, rngs::Xoshiro256PlusPlus};
@@ -838,12 +839,12 @@ fn late_deletion_looks_at_a_limited_number_of_keys() {
     let admits = |keys, seen| {
         let store = filled(keys, |number| StoreOp::Put { key: name(number), value: key() });
         let applied = Timestamp::from_iter([keys]).with(ReplicaId::SEQUENCER, 1);
-        store.admits(&StoreOp::DeleteAll, &applied.with(ReplicaId::SEQUENCER, seen), &applied)
+        store.admittance(&StoreOp::DeleteAll, &applied.with(ReplicaId::SEQUENCER, seen), &applied)
     };
 
     let found = [admits(1_024, 0), admits(1_025, 0), admits(1_025, 1)];
 
-    assert_eq!(found, [Admittance::Yes, Admittance::No, Admittance::Yes]);
+    assert_matches!(found, [Admittance::Yes, Admittance::No(_), Admittance::Yes]);
 }
 
 #[test]

@@ -6,7 +6,8 @@
 //! store remembers recent renewals, so that subscribers need not be notified of them.
 
 use super::{
-    Direction, Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreValue, Version, abridged,
+    Direction, Item, PAGE_BYTES, Page, Store, StoreAnswer, StoreOp, StoreValue, Version,
+    requests::abridged,
 };
 use chinwag_proto::{
     causal::RequestId,

@@ -15,7 +15,7 @@ use crate::{
 };
 use chinwag_proto::{
     causal::{ClientId, RequestId, Timestamp},
-    service::{AppliedUpdate, Encoding, Order, Request, Service, Timeout},
+    service::{Admittance, AppliedUpdate, Encoding, Order, Request, Service, StoreHooks, Timeout},
 };
 use chinwag_service::{
     demos::{
@@ -334,6 +334,31 @@ pub struct Answer {
 
 impl Service for Application {
     const ENCODING: Encoding = Encoding::Compact;
+    const STORE_HOOKS: StoreHooks<Self> = StoreHooks {
+        has_seen_enough: |application, op, prev| match (&application.value, &op.payload) {
+            (Value::Registers(store), Payload::Register(op))
+            | (Value::Store(store), Payload::Store(StoreUpdate { op, .. })) => {
+                (Store::STORE_HOOKS.has_seen_enough)(store, op, prev)
+            }
+            _ => false,
+        },
+        must_follow: |op, earlier| match (&op.payload, earlier.as_store_op()) {
+            (Payload::Store(update), Some(earlier)) => update.must_follow(earlier),
+            _ => false,
+        },
+        // Only a host or a session asks these, and the models have neither.
+        replaces_latest: false,
+        context: |_| None,
+        admits: |_, _, _, _| Admittance::Yes,
+        cause_of_decline: |_, _, _| None,
+        // These concern the queries of the store, and this service has a query of its own.
+        check_answer: |_, _, _| Ok(()),
+        shortened: |_| None,
+        validate_subscription: |_| Ok(()),
+        narrow: |_, _| None,
+        refresh: |_, _, _| None,
+        has_left_unchanged: |_, _, _| false,
+    };
     type Op = Op;
     type Query = ();
     type Answer = Answer;
@@ -420,23 +445,6 @@ impl Service for Application {
             }
             _ => false,
         }
-    }
-
-    fn has_seen_enough(&self, op: &Op, prev: &Timestamp) -> bool {
-        match (&self.value, &op.payload) {
-            (Value::Registers(store), Payload::Register(op))
-            | (Value::Store(store), Payload::Store(StoreUpdate { op, .. })) => {
-                store.has_seen_enough(op, prev)
-            }
-            _ => false,
-        }
-    }
-
-    fn must_follow(op: &Op, earlier: &Op) -> bool {
-        let (Payload::Store(update), Some(earlier)) = (&op.payload, earlier.as_store_op()) else {
-            return false;
-        };
-        update.must_follow(earlier)
     }
 
     fn declined(op: &Op) -> Option<Op> {

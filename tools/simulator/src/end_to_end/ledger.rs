@@ -18,8 +18,8 @@ use chinwag_node::protocol::{ErasedOp, ErasedService};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Timestamp},
     service::{
-        Admittance, AppliedUpdate, Encoding, MigrateFrom, Migrations, Order, Recent, Service,
-        Timeout,
+        Admittance, AppliedUpdate, Encoding, Keys, MigrateFrom, Migrations, Order, Recent, Service,
+        StoreHooks, Timeout,
     },
 };
 use chinwag_service::{
@@ -284,8 +284,39 @@ pub const POISON: &str = "this update needs a corrected service";
 impl<const VERSION: u32> Service for Versioned<VERSION> {
     const NAME: &str = "Ledger";
     const VERSION: u32 = VERSION;
-    /// Only the store and the registers need replacing writes. With other services, sessions turn them off.
-    const REPLACES_LATEST: bool = true;
+    const STORE_HOOKS: StoreHooks<Self> = StoreHooks {
+        // Only the store and the registers need replacing writes. Other services' sessions turn them off.
+        replaces_latest: true,
+        has_seen_enough: |ledger, entry, prev| match (ledger.0.store(), entry.store_op()) {
+            (Some(store), Some(op)) => (Store::STORE_HOOKS.has_seen_enough)(store, op, prev),
+            _ => false,
+        },
+        context: |entry| (Store::STORE_HOOKS.context)(entry.store_op()?),
+        admits: |ledger, entry, prev, applied| match &entry.op.payload {
+            Payload::Store(StoreUpdate { op, bug }) if *bug != Some(StoreBug::AdmitsEverything) => {
+                let empty = Store::default();
+                (Store::STORE_HOOKS.admits)(ledger.0.store().unwrap_or(&empty), op, prev, applied)
+            }
+            _ => Admittance::Yes,
+        },
+        must_follow: |entry, earlier| {
+            (Application::STORE_HOOKS.must_follow)(&entry.op, &earlier.op)
+        },
+        cause_of_decline: |ledger, asked, decided| {
+            (Store::STORE_HOOKS.cause_of_decline)(
+                ledger.0.store()?,
+                asked.store_op()?,
+                decided.store_op()?,
+            )
+        },
+        // These concern the queries of the store, and the ledger has a query of its own.
+        check_answer: |_, _, _| Ok(()),
+        shortened: |_| None,
+        validate_subscription: |_| Ok(()),
+        narrow: |_, _| None,
+        refresh: |_, _, _| None,
+        has_left_unchanged: |_, _, _| false,
+    };
     const ENCODING: Encoding = Encoding::Compact;
     type Op = Entry;
     type Query = u32;
@@ -380,13 +411,6 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
         entry.store_op().is_some_and(Store::may_set_deadline)
     }
 
-    fn has_seen_enough(&self, entry: &Entry, prev: &Timestamp) -> bool {
-        self.0
-            .store()
-            .zip(entry.store_op())
-            .is_some_and(|(store, op)| store.has_seen_enough(op, prev))
-    }
-
     fn timeouts(&self) -> Vec<Timeout> {
         let mut all = self.0.value.timeouts();
         all.retain(|timeout| timeout.after_ms != FOLD_AFTER_MS || self.0.floors < FLOORS_MAX);
@@ -395,26 +419,8 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
             .collect()
     }
 
-    fn admits(&self, entry: &Entry, prev: &Timestamp, applied: &Timestamp) -> Admittance {
-        let Payload::Store(StoreUpdate { op, bug }) = &entry.op.payload else {
-            return Admittance::Yes;
-        };
-        if *bug == Some(StoreBug::AdmitsEverything) {
-            return Admittance::Yes;
-        }
-        self.0.store().unwrap_or(&Store::default()).admits(op, prev, applied)
-    }
-
-    fn explain_failure(entry: &Entry, declined: Option<&str>) -> Option<String> {
-        Store::explain_failure(entry.store_op()?, declined)
-    }
-
-    fn context(entry: &Entry) -> Option<&Timestamp> {
-        Store::context(entry.store_op()?)
-    }
-
-    fn must_follow(entry: &Entry, earlier: &Entry) -> bool {
-        Application::must_follow(&entry.op, &earlier.op)
+    fn keys_of_condition(entry: &Entry) -> Vec<Keys<'_>> {
+        entry.store_op().map(Store::keys_of_condition).unwrap_or_default()
     }
 
     fn refusal(decided: &Entry) -> Option<String> {

@@ -98,7 +98,11 @@ fn first_write(text: &str) -> Update<Store> {
 
 fn refusal<T>(result: Result<T, ClientError>) -> Option<Refusal> {
     match result {
-        Err(ClientError::Refused(reason)) => Some(reason),
+        Err(ClientError::Unavailable {
+            refusal,
+            cause: chinwag_node::wire::Cause::Outvoted,
+            ..
+        }) => Some(refusal),
         _ => None,
     }
 }

@@ -107,6 +107,7 @@ fn failure(error: ClientError) -> Reply {
         | ClientError::EarlierUpdatePending
         | ClientError::Declined(_)
         | ClientError::DependencyUnavailable(_)
+        | ClientError::Unavailable { refusal: Refusal::Overloaded | Refusal::ReadOnly, .. }
         | ClientError::Refused(
             Refusal::Overloaded
             | Refusal::MissingDependency

@@ -210,7 +210,7 @@ impl ApiRequest {
             Self::Query { tokens: TokenSource::None, .. } => Some(Preparation::SharedCatchUp(None)),
             Self::Update { op, key: Some(_), tokens, .. }
                 if *tokens != TokenSource::Header
-                    && let Some(context) = ErasedService::context(op)
+                    && let Some(context) = (ErasedService::STORE_HOOKS.context)(op)
                     && context.weight() > 0 =>
             {
                 Some(Preparation::Context(context.clone()))

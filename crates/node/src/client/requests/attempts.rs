@@ -14,7 +14,7 @@ use crate::{
     client::{
         ClientError, Contact, ReplicaDirectory, Replicas, SessionParts, UnavailableDependencies,
     },
-    wire::Header,
+    wire::{Cause, Explanation, Header},
 };
 use chinwag_proto::{
     Refusal, causal::RequestId, membership::Period, node::CheckState, storage::encoding::DataError,
@@ -57,12 +57,10 @@ pub(super) struct Attempts {
     /// The number of refusals since the last [`Attempts::forget_refusals`].
     refusals: u32,
     last_refusal: Option<Refusal>,
+    /// The explanation that came with `last_refusal`.
+    explanation: Option<Explanation>,
     /// Why the caller cannot get the reply: it is too large, or does not fit the types of this program.
     bad_reply: Option<ClientError>,
-    /// Whether the original caller has given up. A shared session then holds later requests back, even while
-    /// a flush waits for the update. A reply no longer counts as a response time, because it may have waited
-    /// in the socket.
-    is_abandoned: bool,
     /// Whether the request or its reply is so large that the response time says nothing about the replica.
     is_large: bool,
     first_sent_at: Duration,
@@ -111,8 +109,8 @@ impl Attempts {
             rounds: 0,
             refusals: 0,
             last_refusal: None,
+            explanation: None,
             bad_reply: None,
-            is_abandoned: false,
             is_large: false,
             first_sent_at: now,
             spread_at: now,
@@ -367,10 +365,6 @@ impl Attempts {
 
     /// Updates the response time of the sender, and of the replicas that have not answered yet.
     pub fn on_answer(&self, now: Duration, sender: Contact, replicas: &mut Replicas) {
-        if self.is_abandoned {
-            // Nobody may have read the socket meanwhile, so we cannot tell when the reply arrived.
-            return;
-        }
         if self.is_large {
             // The time went into the transfer, and says nothing about the replica.
             replicas.on_answer(sender, None);
@@ -392,12 +386,18 @@ impl Attempts {
     }
 
     /// Records that a replica has refused one copy, and stops waiting for it in this round.
-    pub fn on_refusal(&mut self, replica: Contact, reason: Refusal) {
+    pub fn on_refusal(
+        &mut self,
+        replica: Contact,
+        reason: Refusal,
+        explanation: Option<Explanation>,
+    ) {
         self.check.on_refusal();
         self.refusals += 1;
         // The refusal by the service stays the reason, whatever becomes of the other copies.
         if self.copies_awaited_until.is_none() {
             self.last_refusal = Some(reason);
+            self.explanation = explanation;
         }
         self.round.retain(|selected| *selected != replica);
         if let Some(copies) = self.sent.get_mut(&replica) {
@@ -466,6 +466,12 @@ impl Attempts {
         self.last_refusal
     }
 
+    /// Returns the cause of the last refusal, if its replica has named one.
+    pub fn cause(&self) -> Option<Cause> {
+        let cause = self.explanation.as_ref()?.cause();
+        cause.explains(self.last_refusal?).then_some(cause)
+    }
+
     // ---- errors ----
 
     /// Returns whether the request has a refusal or an unusable reply. Without one, [`Attempts::is_hopeless`]
@@ -494,11 +500,13 @@ impl Attempts {
             Refusal::Encoding | Refusal::NotPermitted | Refusal::KeyReused => true,
             // These describe the state of one replica, so another one may still serve the request.
             Refusal::DependencyFailed | Refusal::Damaged => all_refuse,
-            // The query reads an overdue value, which any other replica may have removed. But the partition
-            // can last, so wait only until each has had its chance.
-            Refusal::NoQuorum if self.period.is_none() => {
-                directory.in_use().all(|replica| self.sent.contains_key(&replica))
-                    && now >= self.spread_at + DISTANT_ANSWER_MAX
+            // Any other replica may have removed the value. But a partition or a wrong clock can last, so
+            // wait only until each has had its chance.
+            _ if self.cause() == Some(Cause::Overdue) => {
+                let has_waited = now >= self.spread_at + DISTANT_ANSWER_MAX;
+                directory.in_use().all(|replica| {
+                    self.is_refused_by(replica) || (has_waited && self.sent.contains_key(&replica))
+                })
             }
             // Wait for outstanding copies, because the update can be renewed if they are refused too. But
             // stop once most members have refused, so that a dead member cannot keep the session waiting.
@@ -533,16 +541,6 @@ impl Attempts {
         self.may_be_recorded() && !self.is_refused_permanently() && !self.has_expired()
     }
 
-    /// Notes that the caller has given up, while the session keeps retrying the update.
-    pub fn abandon(&mut self) {
-        self.is_abandoned = true;
-    }
-
-    /// Returns whether the original caller has given up, even if a flush now waits for the update.
-    pub fn was_abandoned(&self) -> bool {
-        self.is_abandoned
-    }
-
     /// Returns the error of an update that ends now. `missing` are its unavailable dependencies.
     pub fn update_error(
         &self,
@@ -558,6 +556,7 @@ impl Attempts {
                 id: self.id,
                 is_ordered,
                 refused,
+                cause: self.cause(),
                 missing: self.blame(missing),
             },
             _ => self.error_without_effect(missing),
@@ -578,7 +577,7 @@ impl Attempts {
             return ClientError::DependencyUnavailable(missing);
         }
         match self.last_refusal {
-            Some(reason) => ClientError::Refused(reason),
+            Some(reason) => ClientError::from_refusal(reason, self.explanation.as_ref()),
             None => ClientError::TimedOut { tried: Vec::new() },
         }
     }
@@ -589,6 +588,7 @@ impl Attempts {
         let missing = missing?;
 
         let has_other_cause = self.is_refused_permanently()
+            || self.cause() == Some(Cause::Overdue)
             || matches!(self.last_refusal, Some(Refusal::DependencyFailed | Refusal::NoQuorum));
         if has_other_cause {
             return None;
@@ -638,7 +638,7 @@ mod tests {
         let mut attempts = sent_to(&[0, 0, 1]);
 
         let verdicts = [1, 0, 0].map(|replica| {
-            attempts.on_refusal(Contact(replica), Refusal::Overloaded);
+            attempts.on_refusal(Contact(replica), Refusal::Overloaded, None);
             has_no_effect(&attempts)
         });
 
@@ -649,7 +649,7 @@ mod tests {
     fn refusal_from_another_timeline_leaves_other_copies_open() {
         let mut attempts = sent_to(&[0, 1]);
 
-        attempts.on_refusal(Contact(1), Refusal::Restored);
+        attempts.on_refusal(Contact(1), Refusal::Restored, None);
 
         assert!(!has_no_effect(&attempts));
     }

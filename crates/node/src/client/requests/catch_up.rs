@@ -4,7 +4,7 @@
 //! An update replaces only the values that its session has seen. A new session has seen nothing, so its first
 //! `put` or `delete` would replace nothing. The session therefore *catches up* first: it asks the members of
 //! its site for their timestamps, and adopts the most recent one. This costs one local round trip. If the
-//! service sets `REPLACES_LATEST`, later updates also catch up, but only with the nearest replica, and only
+//! service sets `replaces_latest`, later updates also catch up, but only with the nearest replica, and only
 //! if they cannot be checked instead (`checked_updates.rs`).
 //!
 //! # Phases

@@ -13,14 +13,15 @@
 use super::{attempts::Attempts, attempts_table::AttemptsTable};
 use crate::{
     client::{
-        Acknowledged, ClientError, ClientSetup, Completion, Contact, OperationId, Output, Route,
-        SessionParts, Transmit,
+        Acknowledged, ClientError, ClientSetup, Completion, Contact, Decline, OperationId, Output,
+        Route, SessionParts, Transmit,
     },
     config::COPIES_MAX,
     protocol::{
         Effects, ErasedOp, ErasedService, Event, FrontEndState, Input, Message, Request,
         reason_to_decline,
     },
+    wire::{Cause, Explanation},
 };
 use chinwag_proto::{
     Destination, Refusal, Sender, Timer,
@@ -29,7 +30,7 @@ use chinwag_proto::{
     },
     membership::Period,
     node::CheckState,
-    service::{Order, Service},
+    service::{Keys, Order, Service, ServicePanic},
     storage::encoding::DataError,
 };
 use std::{
@@ -59,19 +60,43 @@ pub(in crate::client) struct Dispatcher {
     state: FrontEndState,
     /// One entry for each request in `state.outbox`, in the same order.
     unsent: VecDeque<Unsent>,
-    /// The operation that waits for a request in flight, by the request's number. An update without one was
-    /// abandoned with an unknown outcome, and is still retried. A flush can become its new owner.
-    owners: BTreeMap<u64, OperationId>,
+    /// Who waits for each request in flight, by the request's number.
+    waiters: BTreeMap<u64, Waiter>,
     /// The retry state of each request in `state.in_flight`.
     attempts: AttemptsTable,
     /// The number of requests so far.
     submitted: u64,
-    /// The abandoned updates other than fences, by number. A flush answers for their outcomes.
-    abandoned: BTreeSet<u64>,
     /// The first bad end of an update whose caller was not told that it had no effect. It is kept until a
     /// flush reports it.
     failure: Option<ClientError>,
     completions: VecDeque<Completion>,
+}
+
+/// Who waits for the end of a request in flight.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Waiter {
+    /// The operation that has submitted the request.
+    Caller(OperationId),
+    /// The update is abandoned, and the next flush answers for its outcome.
+    NextFlush,
+    /// The update is abandoned, and this flush waits for it.
+    Flush(OperationId),
+    /// The update is an abandoned fence. It has no effect, so its outcome is not worth a flush's wait.
+    Nobody,
+}
+
+impl Waiter {
+    fn owner(self) -> Option<OperationId> {
+        match self {
+            Self::Caller(id) | Self::Flush(id) => Some(id),
+            Self::NextFlush | Self::Nobody => None,
+        }
+    }
+
+    /// Returns whether the caller has given up, even if a flush now waits for the update.
+    fn is_abandoned(self) -> bool {
+        !matches!(self, Self::Caller(_))
+    }
 }
 
 /// What the dispatcher remembers about a request that waits in the protocol's outbox, and has no number yet.
@@ -93,10 +118,9 @@ impl Dispatcher {
             state: front_end.start(seen),
             front_end,
             unsent: VecDeque::new(),
-            owners: BTreeMap::new(),
+            waiters: BTreeMap::new(),
             attempts: AttemptsTable::default(),
             submitted: 0,
-            abandoned: BTreeSet::new(),
             failure: None,
             completions: VecDeque::new(),
         }
@@ -132,17 +156,17 @@ impl Dispatcher {
     /// Returns whether a caller waits for a request. If no caller waits, nobody reads the socket, so it is
     /// unknown how long a message has waited there.
     pub fn is_awaited(&self) -> bool {
-        !self.owners.is_empty() || !self.unsent.is_empty()
+        self.owners().next().is_some() || !self.unsent.is_empty()
     }
 
     /// Returns the number of operations that wait for a request.
     pub(super) fn awaited_count(&self) -> usize {
-        self.owners.len() + self.unsent.len()
+        self.owners().count() + self.unsent.len()
     }
 
     /// Returns whether a caller waits for the reply to this request.
     pub(super) fn awaits(&self, id: RequestId) -> bool {
-        self.number(id).is_some_and(|number| self.owners.contains_key(&number))
+        self.number(id).is_some_and(|number| self.owner(number).is_some())
     }
 
     /// Returns whether a request in flight was sent to this replica.
@@ -172,10 +196,8 @@ impl Dispatcher {
             return false;
         }
 
-        // We cannot go by the owners here, because a flush becomes the owner of an abandoned update, whose
-        // outcome is still unknown.
-        for (&number, attempts) in self.attempts.iter() {
-            if attempts.was_abandoned() && (is_ordered(request) || !self.is_ordered(number)) {
+        for (&number, waiter) in &self.waiters {
+            if waiter.is_abandoned() && (is_ordered(request) || !self.is_ordered(number)) {
                 return true;
             }
         }
@@ -227,7 +249,7 @@ impl Dispatcher {
         self.front_end.on_period(&mut self.state, period);
 
         self.attempts = AttemptsTable::default();
-        self.abandoned.clear();
+        self.waiters.clear();
         self.failure = None;
     }
 
@@ -251,12 +273,12 @@ impl Dispatcher {
             "a queued request would get the wrong owner"
         );
         debug_assert!(
-            self.owners.keys().all(|number| in_flight.contains_key(number)),
+            self.owners().all(|(number, _)| in_flight.contains_key(&number)),
             "an operation waits for a request that is not in flight"
         );
         debug_assert_eq!(
-            self.owners.values().collect::<BTreeSet<_>>().len(),
-            self.owners.len(),
+            self.owners().map(|(_, owner)| owner).collect::<BTreeSet<_>>().len(),
+            self.owners().count(),
             "an operation waits for several requests"
         );
         debug_assert!(
@@ -324,11 +346,10 @@ impl Dispatcher {
             return true;
         }
 
-        let is_free =
-            |number: &&u64| self.abandoned.contains(number) && self.has_no_owner(**number);
+        let is_free = |number: &&u64| self.waiters.get(number) == Some(&Waiter::NextFlush);
         let Some(&number) = self.state.in_flight.keys().find(is_free) else { return false };
 
-        self.owners.insert(number, id);
+        self.waiters.insert(number, Waiter::Flush(id));
         if let Some(attempts) = self.attempts.get_mut(number) {
             attempts.forget_refusals();
         }
@@ -343,7 +364,7 @@ impl Dispatcher {
         self.attempts
             .with_failures()
             .filter(|number| is_hopeless(cx, &self.attempts[number]))
-            .filter_map(|number| self.owners.get(&number).copied())
+            .filter_map(|number| self.owner(number))
     }
 
     /// Returns whether the request of this operation would stay in progress after [`Dispatcher::give_up`].
@@ -375,19 +396,14 @@ impl Dispatcher {
         let error = self.error_of(cx, number);
         let must_retry = self.must_retry(id);
         debug!(id = %self.id(number), keeps_retrying = must_retry, "stopped waiting for a request");
-        self.owners.remove(&number);
 
-        // A fence has no effect, so its outcome is not worth a flush's wait.
-        let fence = cx.setup.codec.service.fence();
-        let is_fence = self.op(number) == fence.as_ref();
-        if !error.had_no_effect() && !is_fence {
-            self.abandoned.insert(number);
-        }
+        let is_fence = self.op(number) == cx.setup.codec.service.fence().as_ref();
+        let is_flush = self.waiters[&number] == Waiter::Flush(id);
+        let needs_flush = is_flush || (!error.had_no_effect() && !is_fence);
+        self.waiters.insert(number, if needs_flush { Waiter::NextFlush } else { Waiter::Nobody });
 
-        if must_retry && let Some(attempts) = self.attempts.get_mut(number) {
-            attempts.abandon();
-        } else {
-            self.note_end(number, &error);
+        if !must_retry {
+            self.end(number, Err(error.clone()));
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
         Some(error)
@@ -397,23 +413,22 @@ impl Dispatcher {
     fn error_of(&self, cx: &SessionParts<'_>, number: u64) -> ClientError {
         let attempts = &self.attempts[&number];
         let missing = cx.replicas.missing_dependencies(&self.state.in_flight[&number].prev);
-        let Some(op) = self.op(number) else { return attempts.query_error(missing) };
-
-        match attempts.update_error(self.is_ordered(number), missing) {
-            // The operation has passed our own validation, so the reason lies in the replica's data.
-            ClientError::Refused(Refusal::Invalid)
-                if let Some(reason) = ErasedService::explain_failure(op, None) =>
-            {
-                ClientError::Invalid(reason)
-            }
-            error => error,
+        if self.op(number).is_none() {
+            return attempts.query_error(missing);
         }
+        attempts.update_error(self.is_ordered(number), missing)
     }
 
-    /// Notes that a request is no longer retried. If it was abandoned, a flush must report its `error`.
-    fn note_end(&mut self, number: u64, error: &ClientError) {
-        if self.abandoned.remove(&number) {
+    /// Passes the result of a request to whoever waits for it. The caller must see to it that the protocol
+    /// ends the request too.
+    fn end(&mut self, number: u64, result: Result<Output, ClientError>) {
+        let Some(waiter) = self.waiters.remove(&number) else { return };
+
+        if let (Waiter::NextFlush | Waiter::Flush(_), Err(error)) = (waiter, &result) {
             self.failure.get_or_insert_with(|| error.clone());
+        }
+        if let Some(owner) = waiter.owner() {
+            self.completions.push_back(Completion::new(owner, result));
         }
     }
 
@@ -425,7 +440,7 @@ impl Dispatcher {
     /// Stops retrying an abandoned update, because it would block all later requests forever.
     fn stop_retrying(&mut self, cx: &mut SessionParts<'_>, id: RequestId) {
         let number = id.serial.number;
-        self.note_end(number, &self.error_of(cx, number));
+        self.end(number, Err(self.error_of(cx, number)));
         self.retract(cx, id);
     }
 
@@ -433,11 +448,9 @@ impl Dispatcher {
     /// [`Dispatcher::await_abandoned`].
     pub fn retract(&mut self, cx: &mut SessionParts<'_>, id: RequestId) {
         let Some(number) = self.number(id) else { return };
-        let was_abandoned = self.attempts.get(&number).is_some_and(Attempts::was_abandoned);
-        if was_abandoned || self.has_no_owner(number) {
+        if !self.has_caller(number) {
             debug!(%id, "stopped retrying an update");
-            self.owners.remove(&number);
-            self.abandoned.remove(&number);
+            self.waiters.remove(&number);
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
     }
@@ -492,7 +505,13 @@ impl Dispatcher {
     // ---- replies ----
 
     /// Handles a reply or a refusal from a replica.
-    pub fn on_message(&mut self, cx: &mut SessionParts<'_>, replica: Contact, message: Message) {
+    pub fn on_message(
+        &mut self,
+        cx: &mut SessionParts<'_>,
+        replica: Contact,
+        message: Message,
+        explanation: Option<Explanation>,
+    ) {
         match message {
             // The answer may come from the wrong replica. The query is sent again once the session knows the
             // configuration.
@@ -500,7 +519,8 @@ impl Dispatcher {
             Message::UpdateReply { id, ts, decided: Some(decided) }
                 if let Some(reason) = reason_to_decline(&decided) =>
             {
-                self.on_declined(cx, replica, id, ts, reason);
+                let decline = Decline { reason, key: only_key_of_condition(&decided) };
+                self.on_declined(cx, replica, id, ts, decline, explanation);
             }
             Message::UpdateReply { id, .. } | Message::QueryReply { id, .. } => {
                 debug!(%id, peer = cx.replicas.address(replica).map(display), "a replica answered a request");
@@ -510,7 +530,9 @@ impl Dispatcher {
             Message::Refused { id, reason: reason @ Refusal::OutsideWindow { .. } } => {
                 self.on_outside_window(cx, replica, id, reason);
             }
-            Message::Refused { id, reason } => self.on_refusal(cx, replica, id, reason),
+            Message::Refused { id, reason } => {
+                self.on_refusal(cx, replica, id, reason, explanation)
+            }
             _ => self.deliver(cx, replica, message),
         }
     }
@@ -522,22 +544,23 @@ impl Dispatcher {
         sender: Contact,
         id: RequestId,
         ts: Timestamp,
-        reason: String,
+        mut decline: Decline,
+        explanation: Option<Explanation>,
     ) {
-        let op = self.op(id.serial.number);
-        let explained = op.and_then(|op| ErasedService::explain_failure(op, Some(&reason)));
-        let error = ClientError::Declined(explained.unwrap_or(reason));
+        if let Some(explanation) = explanation.filter(|one| one.cause() == Cause::Service) {
+            decline.reason = explanation.text();
+        }
 
-        // For the protocol, the update ends like any other. Only the result for its owner differs.
-        let earlier = self.completions.len();
-        let was_abandoned = self.abandoned.contains(&id.serial.number);
-        self.on_message(cx, sender, Message::UpdateReply { id, ts, decided: None });
-        if let Some(completion) = self.completions.get_mut(earlier) {
-            completion.result = Err(error.clone());
+        debug!(%id, peer = cx.replicas.address(sender).map(display), "the leader declined a request");
+        self.measure_reply(cx, sender, id);
+        if let Some(number) = self.number(id)
+            && self.op(number).is_some()
+        {
+            self.end(number, Err(ClientError::Declined(decline)));
         }
-        if was_abandoned && !self.abandoned.contains(&id.serial.number) {
-            self.failure.get_or_insert(error);
-        }
+
+        // For the protocol, the update ends like any other.
+        self.deliver(cx, sender, Message::UpdateReply { id, ts, decided: None });
     }
 
     /// Handles a failed check: adds the replica's `value_ts` to the update's dependencies, and sends it
@@ -566,10 +589,9 @@ impl Dispatcher {
             let bytes = encode(cx, self.front_end.id, &self.state.ts, &renewed);
             attempts.replace_outdated(replica, bytes, cx.now + cx.setup.retry_after);
             transmit(cx, attempts, replica);
-        } else if let Some(owner) = self.owners.remove(&number) {
+        } else if self.has_caller(number) {
             // The identifier of a keyed update covers its dependencies, so only its client can renew it.
-            let error = ClientError::Refused(Refusal::Outdated);
-            self.completions.push_back(Completion::new(owner, Err(error)));
+            self.end(number, Err(ClientError::Refused(Refusal::Outdated)));
             self.retract(cx, id);
         }
     }
@@ -617,11 +639,10 @@ impl Dispatcher {
 
     /// Updates the response times of the replicas that got a request, now that `sender` has answered it.
     fn measure_reply(&self, cx: &mut SessionParts<'_>, sender: Contact, id: RequestId) {
-        // If no caller waits, nobody reads the socket, so the reply may have arrived long ago.
-        if !self.is_awaited() {
+        // After a caller has given up, nobody may read the socket, so the reply may have arrived long ago.
+        let Some(number) = self.number(id).filter(|number| self.has_caller(*number)) else {
             return;
-        }
-        let Some(number) = self.number(id) else { return };
+        };
         let Some(attempts) = self.attempts.get(&number) else { return };
 
         attempts.on_answer(cx.now, sender, cx.replicas);
@@ -644,7 +665,7 @@ impl Dispatcher {
     ) {
         let Some(attempts) = self.attempts_mut(id) else { return };
         debug!(%id, peer = cx.replicas.address(replica).map(display), ?reason, "a replica refused a request");
-        attempts.on_refusal(replica, reason);
+        attempts.on_refusal(replica, reason, None);
 
         let has_expired = attempts.has_expired();
         let may_try_next = may_retry_immediately(cx, attempts);
@@ -678,18 +699,21 @@ impl Dispatcher {
         replica: Contact,
         id: RequestId,
         reason: Refusal,
+        explanation: Option<Explanation>,
     ) {
         let has_no_owner = self.has_no_owner(id.serial.number);
         let is_query = self.is_query(id.serial.number);
-        // A query is refused only for an overdue value, and a replica without a quorum may have removed that.
-        let needs_quorum = reason == Refusal::NoQuorum && !is_query;
         // The service refuses an update, or panics on it, in the state of one replica. Another replica may
         // store its copy, and later requests must then depend on it.
         let may_differ_elsewhere =
             reason == Refusal::Invalid || (reason == Refusal::ServiceFailed && !is_query);
         let Some(attempts) = self.attempts_mut(id) else { return };
         debug!(%id, peer = cx.replicas.address(replica).map(display), ?reason, "a replica refused a request");
-        attempts.on_refusal(replica, reason);
+        attempts.on_refusal(replica, reason, explanation);
+
+        // Even a replica without a quorum may have removed an overdue value.
+        let is_overdue = attempts.cause() == Some(Cause::Overdue);
+        let needs_quorum = reason == Refusal::NoQuorum && !is_overdue;
 
         // A refusal by the service earns no penalty, because all replicas run the same service. Neither does
         // a missing quorum, because during a partition this replica may be the only one that we can reach.
@@ -707,6 +731,15 @@ impl Dispatcher {
         } else if needs_quorum && !attempts.may_be_recorded() {
             // So far the update is certain to have no effect. A copy to a silent member would spoil that.
             attempts.await_quorum(cx.search_quorum());
+        } else if is_overdue {
+            // Ask all the others at once, so that a dead one does not delay the answer or the error.
+            let tried: Vec<_> = attempts.receivers().collect();
+            let is_untried =
+                |other: &Contact| cx.replicas.is_on_route(*other) && !tried.contains(other);
+            let untried: Vec<_> = cx.replicas.directory().in_use().filter(is_untried).collect();
+            for other in untried {
+                transmit(cx, attempts, other);
+            }
         } else if may_retry_immediately(cx, attempts) {
             // The protocol decides which refusals are worth an immediate retry.
             self.deliver(cx, replica, Message::Refused { id, reason });
@@ -911,7 +944,7 @@ impl Dispatcher {
         let mut check = CheckState::Off;
         if has_left_outbox && let Some(unsent) = self.unsent.pop_front() {
             trace!(%id, operation = unsent.owner.0, "an operation started its request");
-            self.owners.insert(number, unsent.owner);
+            self.waiters.insert(number, Waiter::Caller(unsent.owner));
             check = unsent.check;
         }
 
@@ -933,13 +966,13 @@ impl Dispatcher {
                 (id, Output::Acknowledged(Acknowledged { id, ts, outcome: decided }))
             }
             Event::Answered { id, answer, ts } => (id, Output::Answer { id, answer, ts }),
-            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => return,
+            Event::Told { .. }
+            | Event::StateLost { .. }
+            | Event::Panicked(_)
+            | Event::QueryRefused { .. } => return,
         };
 
-        self.abandoned.remove(&id.serial.number);
-        if let Some(owner) = self.owners.remove(&id.serial.number) {
-            self.completions.push_back(Completion::new(owner, Ok(output)));
-        }
+        self.end(id.serial.number, Ok(output));
     }
 
     // ---- looking up requests ----
@@ -953,17 +986,30 @@ impl Dispatcher {
 
     /// Returns the number of the request in flight for which this operation waits.
     fn number_of(&self, id: OperationId) -> Option<u64> {
-        self.owners.iter().find(|(_, owner)| **owner == id).map(|(number, _)| *number)
+        self.owners().find(|(_, owner)| *owner == id).map(|(number, _)| number)
+    }
+
+    /// Returns the numbers of the requests for which an operation waits, each with that operation.
+    fn owners(&self) -> impl Iterator<Item = (u64, OperationId)> {
+        self.waiters.iter().filter_map(|(number, waiter)| Some((*number, waiter.owner()?)))
+    }
+
+    fn owner(&self, number: u64) -> Option<OperationId> {
+        self.waiters.get(&number)?.owner()
+    }
+
+    /// Returns whether the operation that has submitted a request still waits for it.
+    fn has_caller(&self, number: u64) -> bool {
+        self.waiters.get(&number).is_some_and(|waiter| !waiter.is_abandoned())
     }
 
     fn attempts_mut(&mut self, id: RequestId) -> Option<&mut Attempts> {
         self.attempts.get_mut(self.number(id)?)
     }
 
-    /// Returns whether no operation waits for the request with this number. Unlike
-    /// [`Attempts::was_abandoned`], this is false while a flush waits for it.
+    /// Returns whether neither its caller nor a flush waits for the request with this number.
     fn has_no_owner(&self, number: u64) -> bool {
-        !self.owners.contains_key(&number)
+        self.owner(number).is_none()
     }
 
     /// Returns the operation of an update in flight.
@@ -988,6 +1034,15 @@ impl Dispatcher {
 pub(super) fn is_ordered(request: &Request) -> bool {
     let (Request::Update(op) | Request::Independent(op)) = request else { return false };
     ErasedService::order(op) != Order::Causal
+}
+
+/// Returns the key on which a decided operation has its condition, if there is exactly one.
+fn only_key_of_condition(decided: &ErasedOp) -> Option<String> {
+    let keys = || ErasedService::keys_of_condition(decided);
+    match ServicePanic::catch("keys_of_condition", decided, keys).ok()?[..] {
+        [Keys::One(key)] => Some(key.into()),
+        _ => None,
+    }
 }
 
 /// Returns whether a request should fail now instead of at its deadline.

@@ -41,7 +41,7 @@ use crate::{
         ErasedOp, ErasedQuery, ErasedService, Message, Request, ServiceVTable, check_request,
         validate,
     },
-    wire::{Claim, Codec, SessionError, SessionToken, Status, TokenTime},
+    wire::{Claim, Codec, Explanation, SessionError, SessionToken, Status, TokenTime},
 };
 use chinwag_proto::{
     Refusal,
@@ -427,7 +427,7 @@ impl Requests {
 
     /// Returns the context of an update, if the session has not seen all of it.
     pub fn missing_context<'a>(&self, op: &'a ErasedOp) -> Option<&'a Timestamp> {
-        ErasedService::context(op).filter(|context| !self.seen().covers(context))
+        (ErasedService::STORE_HOOKS.context)(op).filter(|context| !self.seen().covers(context))
     }
 
     /// Queues the preparation of a fresh read.
@@ -597,6 +597,7 @@ impl Requests {
         replica: Contact,
         message: Message,
         value_ts: Option<&Timestamp>,
+        explanation: Option<Explanation>,
     ) {
         // The replica has applied updates that a checked update has missed, and `value_ts` names them.
         // Without that timestamp we cannot correct the update, so we ignore the refusal and let the timer
@@ -629,7 +630,7 @@ impl Requests {
             }
         }
 
-        self.dispatcher.on_message(cx, replica, message);
+        self.dispatcher.on_message(cx, replica, message, explanation);
     }
 
     /// Passes a status to the updates that wait for a member with a quorum.

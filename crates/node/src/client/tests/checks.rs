@@ -31,7 +31,7 @@ impl Client {
         let setup = ClientSetup {
             codec,
             update_copies,
-            replaces_latest: codec.service.replaces_latest,
+            replaces_latest: codec.service.store_hooks.replaces_latest,
             ..setup(Some(1))
         };
         let session = Session::new(setup, Membership::new(1).zero());

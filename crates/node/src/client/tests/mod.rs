@@ -717,3 +717,28 @@ fn update_is_retracted_even_during_a_flush() {
     assert!(session.state().in_flight.is_empty());
     assert!(session.poll_completion().is_some_and(|flush| flush.result.is_ok()));
 }
+
+#[test]
+fn explanation_counts_only_for_its_own_refusal() {
+    use crate::wire::Explanation;
+
+    for (case, is_for_another, reason, expected) in [
+        ("own", false, Refusal::Invalid, "invalid operation, without effect: too much"),
+        ("other request", true, Refusal::Invalid, "refused, without effect: the service finds"),
+        ("other refusal", false, Refusal::KeyReused, "refused, without effect: another update has"),
+    ] {
+        let mut session = session(Some(9));
+        session.submit(START, Operation::Update(ErasedOp::new::<Counter>(1))).unwrap();
+        let id = sent_updates(&mut session)[0].id;
+        let mut explained = id;
+        explained.serial.number += u64::from(is_for_another);
+
+        let packet = Packet::Explanation(explained, Explanation::from_service("too much".into()));
+        let bytes = session.setup.codec.encode(Sender::Replica(ReplicaId(0)), &packet).unwrap();
+        session.handle_message(START, None, &bytes);
+        reply(&mut session, Message::Refused { id, reason });
+
+        let text = error(&mut session).to_string();
+        assert!(text.starts_with(expected), "{case}: {text}");
+    }
+}

@@ -18,8 +18,9 @@ use super::{
     DropReason, Envelope, HostError, HostParts, Observer, membership::startup::Lifecycle,
     state_machine::StateMachine,
 };
-use crate::protocol::{
-    ConsensusMessage, DurableState, ErasedService, Message, ReplicaState, Update,
+use crate::{
+    protocol::{ConsensusMessage, DurableState, ErasedService, Message, ReplicaState, Update},
+    wire::{Cause, Explanation},
 };
 use chinwag_proto::{
     Refusal, Sender,
@@ -60,8 +61,10 @@ pub(super) struct Candidate<'a> {
     pub is_installing: bool,
     /// Whether an update depends on one that this replica lacks and cannot get.
     pub has_unreachable_dependency: bool,
-    /// The refusal of a query that may read a value which should have expired.
-    pub overdue_refusal: Option<Refusal>,
+    /// Whether a query may read a value which should have expired.
+    pub reads_overdue: bool,
+    /// Whether the replica has no contact with a quorum.
+    pub is_isolated: bool,
     /// Whether the replica is shutting down gracefully.
     pub is_stopping: bool,
     /// Whether an audit has found that a majority agrees on another value than this member's.
@@ -85,24 +88,47 @@ pub(super) enum Decision {
 }
 
 /// A refusal, as the client and the operator see it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Denial {
     pub reason: Refusal,
+    /// The cause, if `reason` does not name it.
+    pub explanation: Option<Explanation>,
     pub counted_as: DropReason,
 }
 
 impl Denial {
     /// The update would be blocked on missing dependencies. Its client should try again.
-    const BLOCKED: Self =
-        Self { reason: Refusal::Overloaded, counted_as: DropReason::MissingDependency };
+    const BLOCKED: Self = Self {
+        reason: Refusal::Overloaded,
+        explanation: None,
+        counted_as: DropReason::MissingDependency,
+    };
+
+    pub fn because(reason: Refusal, explanation: impl Into<Explanation>) -> Self {
+        Self { explanation: Some(explanation.into()), ..reason.into() }
+    }
 
     /// The request would use the value of an outvoted member. Its client should try another replica.
-    pub const OUTVOTED: Self = Self { reason: Refusal::Damaged, counted_as: DropReason::Diverged };
+    pub fn outvoted() -> Self {
+        Self {
+            counted_as: DropReason::Diverged,
+            ..Self::because(Refusal::Damaged, Cause::Outvoted)
+        }
+    }
+
+    /// The query reads an overdue value. A backlog of removals soon ends, but a partition does not, so only
+    /// in the first case should a client that does not know the cause keep trying.
+    fn overdue(is_isolated: bool) -> Self {
+        Self::because(
+            if is_isolated { Refusal::NoQuorum } else { Refusal::Overloaded },
+            Cause::Overdue,
+        )
+    }
 }
 
 impl From<Refusal> for Denial {
     fn from(reason: Refusal) -> Self {
-        Self { reason, counted_as: reason.into() }
+        Self { reason, explanation: None, counted_as: reason.into() }
     }
 }
 
@@ -137,7 +163,7 @@ impl Admission {
             // A refusal promises that the update has no effect, so a known update is dropped instead.
             let is_new = request.is_some_and(|id| cx.machine.durable().timestamp_of(id).is_none());
             return if is_new {
-                refuse(Refusal::Overloaded.into())
+                refuse(Denial::because(Refusal::Overloaded, Cause::InstallingSnapshot))
             } else {
                 Ok(Decision::Drop(DropReason::Starting))
             };
@@ -175,7 +201,10 @@ impl Admission {
                 Self::check_update(update, class, candidate, &cx.machine)
             }
             Message::Query { prev, .. } if is_lost(prev) => Some(Refusal::Restored.into()),
-            Message::Query { .. } => candidate.overdue_refusal.map(Denial::from),
+            Message::Query { .. } if candidate.reads_overdue => {
+                Some(Denial::overdue(candidate.is_isolated))
+            }
+            Message::Query { .. } => None,
             _ => is_full_after_failure(message, &cx.machine).then(|| Refusal::Overloaded.into()),
         };
         if let Some(denial) = denial {
@@ -204,16 +233,19 @@ impl Admission {
         envelope: Envelope<'_>,
         update: &Update,
     ) -> Option<Decision> {
-        let reason = match machine.node().admits(machine.durable(), update) {
+        let denial = match machine.node().admits(machine.durable(), update) {
             Ok(Admittance::Yes) => return None,
             Ok(Admittance::Wait) if self.held.may_hold(envelope) => {
                 return Some(Decision::Hold);
             }
-            Ok(Admittance::Wait) => Refusal::MissingDependency,
-            Ok(Admittance::No) | Err(Unanswered::Panicked(_)) => Refusal::Invalid,
-            Err(Unanswered::Unreadable) => Refusal::Damaged,
+            Ok(Admittance::Wait) => Refusal::MissingDependency.into(),
+            Ok(Admittance::No(reason)) | Err(Unanswered::Refused(reason)) => {
+                Denial::because(Refusal::Invalid, Explanation::from_service(reason))
+            }
+            Err(Unanswered::Panicked(_)) => Refusal::Invalid.into(),
+            Err(Unanswered::Unreadable) => Refusal::Damaged.into(),
         };
-        Some(Decision::Refuse(update.id, reason.into()))
+        Some(Decision::Refuse(update.id, denial))
     }
 
     /// Reserves room for a request if it has to wait. Returns false if it gets none.
@@ -261,7 +293,8 @@ impl Admission {
         let Ok(order) =
             ServicePanic::catch("order", &update.op, || ErasedService::order(&update.op))
         else {
-            return Some(Refusal::Invalid.into());
+            let reason = "the service panicked in `order`".into();
+            return Some(Denial::because(Refusal::Invalid, Explanation::from_service(reason)));
         };
 
         if matches!(
@@ -320,7 +353,7 @@ pub(super) fn request_id(message: &Message) -> Option<RequestId> {
 /// Decides about a message for which an outvoted member would use its value. Returns `None` for any other.
 fn check_outvoted(message: &Message, machine: &StateMachine) -> Option<Decision> {
     match message {
-        Message::Query { id, .. } => Some(Decision::Refuse(*id, Denial::OUTVOTED)),
+        Message::Query { id, .. } => Some(Decision::Refuse(*id, Denial::outvoted())),
         Message::Update(update) => {
             // A refusal promises that the update has no effect. A duplicate has had its effect, and an update
             // in an accepted proposal may still be chosen.
@@ -329,7 +362,7 @@ fn check_outvoted(message: &Message, machine: &StateMachine) -> Option<Decision>
             } else if is_in_consensus(update.id, machine.state()) {
                 Some(Decision::Drop(DropReason::Diverged))
             } else {
-                Some(Decision::Refuse(update.id, Denial::OUTVOTED))
+                Some(Decision::Refuse(update.id, Denial::outvoted()))
             }
         }
         // The peer takes the lead itself after its leader timeout.
@@ -422,7 +455,8 @@ mod tests {
                 is_foreign: false,
                 is_installing: false,
                 has_unreachable_dependency: false,
-                overdue_refusal: None,
+                reads_overdue: false,
+                is_isolated: false,
                 is_stopping: false,
                 is_outvoted: false,
                 can_order: true,
@@ -467,7 +501,11 @@ mod tests {
         assert_eq!(host.denial(keyed(1)), None);
         assert_eq!(
             host.denial(keyed(2)),
-            Some(Denial { reason: Refusal::KeyReused, counted_as: DropReason::Refused })
+            Some(Denial {
+                reason: Refusal::KeyReused,
+                explanation: None,
+                counted_as: DropReason::Refused
+            })
         );
     }
 

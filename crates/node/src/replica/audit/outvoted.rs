@@ -24,7 +24,7 @@ impl Host {
 
         // An ordered update gets no refusal, because a peer may have a copy that can still be chosen.
         for id in queries {
-            self.refuse(id, Denial::OUTVOTED, None);
+            self.refuse(id, Denial::outvoted(), None);
         }
         self.cx.machine.resign();
     }

@@ -11,7 +11,8 @@ use super::{local::SharedState, pauses::SMALL_ANSWER_BYTES};
 use crate::{
     protocol::{ErasedAnswer, ErasedQuery, ErasedService, Feed},
     wire::{
-        Codec, Cursor, Notification, NotificationKind, ResumePoint, SeenUpdate, WatchCursor, digest,
+        Cause, Codec, Cursor, Explanation, Notification, NotificationKind, ResumePoint, SeenUpdate,
+        WatchCursor, digest,
     },
 };
 use chinwag_proto::{
@@ -89,7 +90,7 @@ pub(super) enum Due {
     /// The subscriber gets this notification.
     Notify(SizedNotification, ResumePoint),
     /// The subscription ends for this reason.
-    Failed(Refusal),
+    Failed(Refusal, Option<Explanation>),
 }
 
 impl<'a> NotificationBuilder<'a> {
@@ -137,17 +138,19 @@ impl<'a> NotificationBuilder<'a> {
         };
 
         self.answers += 1;
-        Due::Failed(reason)
+        Due::Failed(reason, None)
     }
 
     fn find_due(&mut self, query: &ErasedQuery, from: &Cursor) -> Due {
         let point = match from {
-            _ if self.shared.is_outvoted() => return Due::Failed(Refusal::Damaged),
+            _ if self.shared.is_outvoted() => {
+                return Due::Failed(Refusal::Damaged, Some(Cause::Outvoted.into()));
+            }
             // An update that the subscriber is waiting for may have been lost in the meantime.
             Cursor::Session(ts) | Cursor::ResumePoint(ResumePoint { ts, .. })
                 if self.shared.has_lost(ts) =>
             {
-                return Due::Failed(Refusal::Restored);
+                return Due::Failed(Refusal::Restored, None);
             }
             Cursor::Session(ts) if !self.rules.may_continue(ts, self.feed.reached()) => {
                 return Due::Wait;
@@ -156,7 +159,7 @@ impl<'a> NotificationBuilder<'a> {
             _ if (matches!(from, Cursor::Session(_)) || self.shared.keeps_overdue())
                 && self.reads_overdue(query) =>
             {
-                return Due::Failed(Refusal::Overloaded);
+                return Due::Failed(Refusal::Overloaded, Some(Cause::Overdue.into()));
             }
             Cursor::Session(_) => {
                 return self.notify_current_state(NotificationKind::Started, query);
@@ -206,7 +209,7 @@ impl<'a> NotificationBuilder<'a> {
         let mut updates = Vec::new();
         let mut bytes = 0;
         for (update, size) in relevant {
-            let part = ErasedService::narrow(&update.op, query);
+            let part = (ErasedService::STORE_HOOKS.narrow)(&update.op, query);
             bytes += part.as_ref().map_or(*size, |op| UPDATE_BYTES + encoded_bytes(op));
             let op = part.map_or_else(|| Arc::clone(&update.op), Arc::new);
             updates.push(SeenUpdate { id: update.id, op });
@@ -216,7 +219,10 @@ impl<'a> NotificationBuilder<'a> {
             }
         }
 
-        let (answer, answer_bytes) = self.answer(query);
+        let (answer, answer_bytes) = match self.answer(query) {
+            Ok(answered) => answered,
+            Err(explanation) => return Due::Failed(Refusal::Invalid, Some(explanation)),
+        };
         self.work_bytes += bytes;
         let new_point = self.reached(digest(&answer));
         if !is_certainly_affected && new_point.answer == point.answer {
@@ -261,7 +267,10 @@ impl<'a> NotificationBuilder<'a> {
 
         let count = keys.len();
         keys.retain(|keys| match keys {
-            Keys::One(key) => !(is_same_order && self.value.has_left_unchanged(update.id, key)),
+            Keys::One(key) => {
+                !(is_same_order
+                    && (ErasedService::STORE_HOOKS.has_left_unchanged)(self.value, update.id, key))
+            }
             Keys::Prefix(_) => true,
         });
 
@@ -281,7 +290,8 @@ impl<'a> NotificationBuilder<'a> {
     ) -> Option<Due> {
         let bytes_max = self.codec.answer_bytes_max() - NOTIFICATION_BYTES;
         let copy = StaleCopy { changed, last_key, bytes_max };
-        let Refresh { answer, last_key } = self.value.refresh(query, copy)?;
+        let Refresh { answer, last_key } =
+            (ErasedService::STORE_HOOKS.refresh)(self.value, query, copy)?;
 
         let bytes = encoded_bytes(&answer);
         self.answers += 1;
@@ -310,7 +320,10 @@ impl<'a> NotificationBuilder<'a> {
             return due;
         }
 
-        let (answer, bytes) = self.answer(query);
+        let (answer, bytes) = match self.answer(query) {
+            Ok(answered) => answered,
+            Err(explanation) => return Due::Failed(Refusal::Invalid, Some(explanation)),
+        };
         let point = self.reached(digest(&answer));
         self.notify(kind, Vec::new(), Some(answer), point, bytes)
     }
@@ -328,21 +341,24 @@ impl<'a> NotificationBuilder<'a> {
         Due::Notify(SizedNotification { notification, bytes: NOTIFICATION_BYTES + bytes }, point)
     }
 
-    /// Returns the answer with its size in bytes.
-    fn answer(&mut self, query: &ErasedQuery) -> (ErasedAnswer, usize) {
+    /// Returns the answer with its size in bytes, unless the service refuses the query.
+    fn answer(&mut self, query: &ErasedQuery) -> Result<(ErasedAnswer, usize), Explanation> {
         self.answers += 1;
         let answer = self.value.answer(query);
+        (ErasedService::STORE_HOOKS.check_answer)(self.value, query, &answer)
+            .map_err(Explanation::from_service)?;
+
         let bytes = encoded_bytes(&answer);
         self.work_bytes += bytes;
         self.built_bytes = bytes;
 
         if NOTIFICATION_BYTES + bytes > self.codec.answer_bytes_max()
-            && let Some(short) = ErasedService::shortened(&answer)
+            && let Some(short) = (ErasedService::STORE_HOOKS.shortened)(&answer)
         {
             let bytes = encoded_bytes(&short);
-            return (short, bytes);
+            return Ok((short, bytes));
         }
-        (answer, bytes)
+        Ok((answer, bytes))
     }
 
     /// Returns the updates in the feed that a subscriber at `seen_ts` has not seen.

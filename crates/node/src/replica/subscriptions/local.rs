@@ -8,8 +8,8 @@
 use crate::{
     protocol::{DurableState, ErasedQuery, ErasedService},
     wire::{
-        Claim, Codec, Cursor, Notification, SUBSCRIBERS_MAX, SessionError, Signer, Since,
-        SubscribeError, WatchCursor,
+        Claim, Codec, Cursor, Explanation, Notification, SUBSCRIBERS_MAX, SessionError, Signer,
+        Since, SubscribeError, WatchCursor,
     },
 };
 use chinwag_proto::{
@@ -235,7 +235,8 @@ impl Subscriptions {
         query: ErasedQuery,
         since: Since,
     ) -> Result<Subscription, SubscribeError> {
-        ErasedService::validate_subscription(&query).map_err(SubscribeError::Invalid)?;
+        (ErasedService::STORE_HOOKS.validate_subscription)(&query)
+            .map_err(SubscribeError::Invalid)?;
         // The replica groups its subscribers by their encoded queries.
         query.encode_checked().map_err(SubscribeError::Encoding)?;
 
@@ -280,11 +281,15 @@ impl Subscription {
     }
 
     /// Returns the reason if the replica has ended the subscription: [`Refusal::ServiceFailed`] after a panic
-    /// of the service on its query, [`Refusal::Restored`] if its session has waited for a lost update,
-    /// [`Refusal::Damaged`] if the replica's data are damaged or an audit has outvoted its value, or
-    /// [`Refusal::Overloaded`] if its answer has an expired value that the replica cannot remove.
+    /// of the service on its query, [`Refusal::Restored`] if its session has waited for a lost update, or any
+    /// refusal that the query would get.
     pub fn failure(&self) -> Option<Refusal> {
         self.mailbox.lock().failure
+    }
+
+    /// Returns the cause of the [failure](Subscription::failure), if that does not name it.
+    pub fn explanation(&self) -> Option<Explanation> {
+        self.mailbox.lock().explanation.clone()
     }
 
     /// Returns the next notification, or arranges that the task is woken when there is one.
@@ -349,6 +354,7 @@ struct MailboxState {
     /// The subscriber or the replica is gone.
     is_closed: bool,
     failure: Option<Refusal>,
+    explanation: Option<Explanation>,
 }
 
 impl Mailbox {
@@ -402,8 +408,9 @@ impl Mailbox {
     }
 
     /// Ends the subscription for this reason.
-    pub fn fail(&self, reason: Refusal) {
+    pub fn fail(&self, reason: Refusal, explanation: Option<Explanation>) {
         tracing::debug!(?reason, "ended a subscription");
+        self.lock().explanation = explanation;
         self.lock().failure = Some(reason);
         self.close();
     }

@@ -411,8 +411,8 @@ impl Subscribers {
                     self.pending.push_back(subscriber);
                     continue;
                 }
-                Due::Failed(reason) => {
-                    subscriber.mailbox.fail(reason);
+                Due::Failed(reason, explanation) => {
+                    subscriber.mailbox.fail(reason, explanation);
                     continue;
                 }
                 Due::Nothing(point) => point,
@@ -501,9 +501,9 @@ impl QueryGroup {
     ) -> WaitState {
         let (built, mut point) = match builder.due(&self.query, from) {
             Due::Wait => return WaitState::Ahead,
-            Due::Failed(reason) => {
+            Due::Failed(reason, explanation) => {
                 for mailbox in self.mailboxes.drain(..) {
-                    mailbox.fail(reason);
+                    mailbox.fail(reason, explanation.clone());
                 }
                 return WaitState::Queued;
             }
@@ -558,7 +558,7 @@ mod tests {
         replica::fixtures::total,
         wire::{Claim, ClusterId, NotificationKind, SessionToken, Since},
     };
-    use chinwag_proto::service::{Refresh, StaleCopy};
+    use chinwag_proto::service::{Refresh, StoreHooks};
     use chinwag_proto::{
         Refusal,
         causal::{ClientId, ReplicaId, RequestId, Serial, Timestamp},
@@ -588,6 +588,15 @@ mod tests {
     pub(super) struct Counted;
 
     impl chinwag_proto::service::Service for Counted {
+        const STORE_HOOKS: StoreHooks<Self> = StoreHooks {
+            refresh: |value, query, _| {
+                let page =
+                    || Refresh { answer: value.answer(query), last_key: Some(query.clone()) };
+                (query == STALLED).then(page)
+            },
+            shortened: |_| Some(String::new()),
+            ..StoreHooks::NONE
+        };
         type Op = StoreOp;
         type Query = String;
         type Answer = String;
@@ -597,15 +606,6 @@ mod tests {
         fn answer(&self, _: &String) -> String {
             CALLS.set(CALLS.get() + 1);
             "v".repeat(ANSWER_BYTES.get())
-        }
-
-        fn refresh(&self, query: &String, _: StaleCopy<'_>) -> Option<Refresh<String>> {
-            let page = || Refresh { answer: self.answer(query), last_key: Some(query.clone()) };
-            (query == STALLED).then(page)
-        }
-
-        fn shortened(_: &String) -> Option<String> {
-            Some(String::new())
         }
 
         fn concerns(op: &StoreOp, prefix: &String) -> Option<bool> {

@@ -19,8 +19,8 @@ use crate::{
     },
     transport::{Address, SenderKey},
     wire::{
-        Codec, Cursor, DecodeError, Notification, NotificationKind, POLL_HELD_FOR, Packet, Poll,
-        PollError, PollResult, Reader,
+        Codec, Cursor, DecodeError, Explanation, Notification, NotificationKind, POLL_HELD_FOR,
+        Packet, Poll, PollError, PollResult, Reader,
     },
 };
 use chinwag_proto::{
@@ -56,6 +56,8 @@ pub(super) struct Polls {
     released_until: Duration,
     /// The encoded results that leave with the next commit.
     replies: Vec<(Address, RequestId, Vec<u8>)>,
+    /// The causes of the refusals among these results.
+    explanations: BTreeMap<RequestId, Explanation>,
 }
 
 struct HeldPoll {
@@ -69,9 +71,17 @@ struct HeldPoll {
 
 impl Polls {
     pub fn new() -> Self {
-        let (held_by_key, expiries, replies) = Default::default();
+        let (held_by_key, expiries, replies, explanations) = Default::default();
         let (expire_at, released_until) = Default::default();
-        Self { held: Schedule::new(), held_by_key, expiries, expire_at, released_until, replies }
+        Self {
+            held: Schedule::new(),
+            held_by_key,
+            expiries,
+            expire_at,
+            released_until,
+            replies,
+            explanations,
+        }
     }
 
     /// Returns when to call [`Polls::reply`] again, or `None` if no poll is held.
@@ -173,6 +183,9 @@ impl Polls {
     /// Sends the replies that [`Polls::reply`] and [`Polls::on_poll`] have prepared.
     pub fn release(&mut self, outbox: &mut Outbox, observer: &mut dyn Observer) {
         for (to, id, result) in std::mem::take(&mut self.replies) {
+            if let Some(explanation) = self.explanations.remove(&id) {
+                outbox.release_to_client(to, &Packet::Explanation(id, explanation), observer);
+            }
             outbox.release_to_client(to, &Packet::PollReply { id, result }, observer);
         }
     }
@@ -227,8 +240,11 @@ impl Polls {
                     Due::Wait => None,
                     Due::Nothing(point) => Some(encode(&builder.progress(&point).notification)),
                     Due::Notify(built, _) => Some(encode(&built.notification)),
-                    Due::Failed(reason) => {
+                    Due::Failed(reason, explanation) => {
                         tracing::debug!(id = %held.id, ?reason, "refused a held poll");
+                        if let Some(explanation) = explanation {
+                            self.explanations.insert(held.id, explanation);
+                        }
                         Some(encode_error(PollError::Refused(reason)))
                     }
                 };

@@ -33,6 +33,32 @@ fn batch(conditions: &[Value], changes: &[Value]) -> Value {
 }
 
 #[test]
+fn refusal_names_no_key_that_the_token_may_not_read() {
+    let cluster = cluster();
+    let send = |token, op: Value| {
+        cluster.ask(0, "POST update", &[("Authorization", token)], &op.to_string())
+    };
+    let add = |key: &str| json!({ "add": { "key": key, "amount": 1 } });
+    send(OPERATOR, batch(&[], &[put("own/text"), put("write/text")]));
+
+    for conditions in [&[][..], &[json!({ "absent": "read/1" })]] {
+        for (token, key, is_named) in
+            [(SHOP, "own/text", true), (SHOP, "write/text", false), (OPERATOR, "write/text", true)]
+        {
+            let reply = send(token, batch(conditions, &[add("own/sum"), add(key)]));
+
+            assert_eq!(reply.status, if conditions.is_empty() { 422 } else { 409 });
+            let message = reply.body["message"].as_str().unwrap();
+            assert_eq!(
+                [key, "kind"].map(|part| message.contains(part)),
+                [is_named; 2],
+                "{message}"
+            );
+        }
+    }
+}
+
+#[test]
 fn update_needs_rights_for_every_key() {
     let cluster = cluster();
     let status = |op: &Value| {

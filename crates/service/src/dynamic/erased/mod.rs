@@ -6,8 +6,8 @@
 //! [`ServiceVTable`]. The crate of a service compiles only this vtable, and thin wrappers such as `Server<S>`
 //! and `Client<S>`.
 //!
-//! `vtable.rs` builds the vtable, `migration.rs` converts data between versions of a service, and
-//! `samples.rs` erases the types of its test data.
+//! `vtable.rs` and `store_hooks.rs` build the vtable, `migration.rs` converts data between versions of a
+//! service, and `samples.rs` erases the types of its test data.
 //!
 //! # Scopes
 //!
@@ -28,6 +28,7 @@
 
 mod migration;
 mod samples;
+mod store_hooks;
 mod vtable;
 
 pub use migration::{EarlierVersion, Migration, migrations_from};
@@ -36,10 +37,10 @@ pub use vtable::ServiceVTable;
 
 use crate::dynamic::ValueDigest;
 use chinwag_proto::{
-    causal::{RequestId, Timestamp},
+    causal::Timestamp,
     service::{
-        Admittance, AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Recent, Refresh,
-        Samples, Service, StaleCopy, Timeout,
+        AppliedUpdate, Datum, Encoding, Keys, Migrations, Order, Recent, Samples, Service,
+        StoreHooks, Timeout,
     },
     storage::{
         Tables,
@@ -198,6 +199,7 @@ impl Default for ErasedService {
 impl Service for ErasedService {
     const VERSION: u32 = panic!("an erased service has its version in its vtable");
     const ERASURE: Option<Erasure> = Some(Erasure { object, take });
+    const STORE_HOOKS: StoreHooks<Self> = store_hooks::DISPATCH;
     type Op = ErasedOp;
     type Query = ErasedQuery;
     type Answer = ErasedAnswer;
@@ -255,26 +257,6 @@ impl Service for ErasedService {
         (op.service().may_set_deadline)(op)
     }
 
-    fn has_seen_enough(&self, op: &ErasedOp, prev: &Timestamp) -> bool {
-        (self.service().has_seen_enough)(self, op, prev)
-    }
-
-    fn admits(&self, op: &ErasedOp, prev: &Timestamp, applied: &Timestamp) -> Admittance {
-        (self.service().admits)(self, op, prev, applied)
-    }
-
-    fn explain_failure(op: &ErasedOp, declined: Option<&str>) -> Option<String> {
-        (op.service().explain_failure)(op, declined)
-    }
-
-    fn context(op: &ErasedOp) -> Option<&Timestamp> {
-        (op.service().context)(op)
-    }
-
-    fn must_follow(op: &ErasedOp, earlier: &ErasedOp) -> bool {
-        (op.service().must_follow)(op, earlier)
-    }
-
     fn order(op: &ErasedOp) -> Order {
         (op.service().order)(op)
     }
@@ -327,28 +309,8 @@ impl Service for ErasedService {
         (self.service().answer)(self, query)
     }
 
-    fn shortened(answer: &ErasedAnswer) -> Option<ErasedAnswer> {
-        (answer.service().shortened)(answer)
-    }
-
     fn concerns(op: &ErasedOp, query: &ErasedQuery) -> Option<bool> {
         (op.service().concerns)(op, query)
-    }
-
-    fn narrow(op: &ErasedOp, query: &ErasedQuery) -> Option<ErasedOp> {
-        (op.service().narrow)(op, query)
-    }
-
-    fn validate_subscription(query: &ErasedQuery) -> Result<(), String> {
-        (query.service().validate_subscription)(query)
-    }
-
-    fn refresh(&self, query: &ErasedQuery, copy: StaleCopy<'_>) -> Option<Refresh<ErasedAnswer>> {
-        (self.service().refresh)(self, query, copy)
-    }
-
-    fn has_left_unchanged(&self, update: RequestId, key: &str) -> bool {
-        (self.service().has_left_unchanged)(self, update, key)
     }
 
     fn keys_of_update(op: &ErasedOp) -> Vec<Keys<'_>> {

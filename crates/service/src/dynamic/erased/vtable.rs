@@ -5,14 +5,13 @@
 
 use super::{
     Erased, ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, Object, Part, Taken, Typed,
-    erase_samples,
+    erase_samples, store_hooks,
 };
 use crate::{dynamic::ValueDigest, schema, store::Store};
 use chinwag_proto::{
-    causal::{RequestId, Timestamp},
+    causal::Timestamp,
     service::{
-        Admittance, AppliedUpdate, Datum, Encoding, Keys, Order, Recent, Refresh, Samples, Service,
-        StaleCopy, Timeout,
+        AppliedUpdate, Datum, Encoding, Keys, Order, Recent, Samples, Service, StoreHooks, Timeout,
     },
     storage::{
         Tables,
@@ -43,8 +42,8 @@ pub struct ServiceVTable {
     pub version: u32,
     /// The oldest version whose data needs no migration. See [`Service::COMPATIBLE_SINCE`].
     pub compatible_since: u32,
-    /// The service's value of [`Service::REPLACES_LATEST`].
-    pub replaces_latest: bool,
+    /// The service's [`Service::STORE_HOOKS`], for erased data.
+    pub store_hooks: StoreHooks<ErasedService>,
     /// Returns the structure of the service's types as text.
     pub describe: fn() -> String,
     /// Returns the paths of the fields that have a default, such as `operation.Add.urgent`.
@@ -69,11 +68,6 @@ pub struct ServiceVTable {
     pub(super) tables: fn(&mut ErasedService, &mut Tables<'_>),
     pub(super) frees_space: fn(&ErasedOp) -> bool,
     pub(super) may_set_deadline: fn(&ErasedOp) -> bool,
-    pub(super) has_seen_enough: fn(&ErasedService, &ErasedOp, &Timestamp) -> bool,
-    pub(super) admits: fn(&ErasedService, &ErasedOp, &Timestamp, &Timestamp) -> Admittance,
-    pub(super) explain_failure: fn(&ErasedOp, Option<&str>) -> Option<String>,
-    pub(super) context: fn(&ErasedOp) -> Option<&Timestamp>,
-    pub(super) must_follow: fn(&ErasedOp, &ErasedOp) -> bool,
     pub(super) order: fn(&ErasedOp) -> Order,
     pub(super) decider: fn(&ErasedService) -> Decider<'_>,
     pub(super) refusal: fn(&ErasedOp) -> Option<String>,
@@ -86,13 +80,7 @@ pub struct ServiceVTable {
     pub(super) reads_overdue: fn(&ErasedService, &ErasedQuery, u64) -> bool,
     pub(super) timeouts: fn(&ErasedService) -> Vec<Timeout>,
     pub(super) answer: fn(&ErasedService, &ErasedQuery) -> ErasedAnswer,
-    pub(super) shortened: fn(&ErasedAnswer) -> Option<ErasedAnswer>,
     pub(super) concerns: fn(&ErasedOp, &ErasedQuery) -> Option<bool>,
-    pub(super) narrow: fn(&ErasedOp, &ErasedQuery) -> Option<ErasedOp>,
-    pub(super) validate_subscription: fn(&ErasedQuery) -> Result<(), String>,
-    pub(super) refresh:
-        fn(&ErasedService, &ErasedQuery, StaleCopy<'_>) -> Option<Refresh<ErasedAnswer>>,
-    pub(super) has_left_unchanged: fn(&ErasedService, RequestId, &str) -> bool,
     pub(super) keys_of_update: fn(&ErasedOp) -> Vec<Keys<'_>>,
     pub(super) keys_of_condition: fn(&ErasedOp) -> Vec<Keys<'_>>,
     pub(super) keys_of_query: fn(&ErasedQuery) -> Vec<Keys<'_>>,
@@ -184,7 +172,7 @@ impl ServiceVTable {
             version: S::VERSION,
             compatible_since: S::COMPATIBLE_SINCE,
             optional_fields: schema::optional_fields::<S>,
-            replaces_latest: S::REPLACES_LATEST,
+            store_hooks: store_hooks::erase::<S>(),
             describe: schema::describe_service::<S>,
             json_schemas: schema::json_schemas::<S>,
             decisions: schema::Decisions::find::<S>,
@@ -209,15 +197,6 @@ impl ServiceVTable {
             tables: |value, tables| value.get_mut::<S>().tables(tables),
             frees_space: |op| S::frees_space(op.get::<S>()),
             may_set_deadline: |op| S::may_set_deadline(op.get::<S>()),
-            has_seen_enough: |value, op, prev| {
-                value.get::<S>().has_seen_enough(op.get::<S>(), prev)
-            },
-            admits: |value, op, prev, applied| {
-                value.get::<S>().admits(op.get::<S>(), prev, applied)
-            },
-            explain_failure: |op, declined| S::explain_failure(op.get::<S>(), declined),
-            context: |op| S::context(op.get::<S>()),
-            must_follow: |op, earlier| S::must_follow(op.get::<S>(), earlier.get::<S>()),
             order: |op| S::order(op.get::<S>()),
             decider: |value| {
                 // `so_far` only grows between calls, so each operation is converted once.
@@ -241,18 +220,7 @@ impl ServiceVTable {
             },
             timeouts: |value| value.get::<S>().timeouts(),
             answer: |value, query| Erased::new::<S>(value.get::<S>().answer(query.get::<S>())),
-            shortened: |answer| S::shortened(answer.get::<S>()).map(ErasedAnswer::new::<S>),
             concerns: |op, query| S::concerns(op.get::<S>(), query.get::<S>()),
-            narrow: |op, query| S::narrow(op.get::<S>(), query.get::<S>()).map(ErasedOp::new::<S>),
-            validate_subscription: |query| S::validate_subscription(query.get::<S>()),
-            refresh: |value, query, copy| {
-                let Refresh { answer, last_key } =
-                    value.get::<S>().refresh(query.get::<S>(), copy)?;
-                Some(Refresh { answer: ErasedAnswer::new::<S>(answer), last_key })
-            },
-            has_left_unchanged: |value, update, key| {
-                value.get::<S>().has_left_unchanged(update, key)
-            },
             keys_of_update: |op| S::keys_of_update(op.get::<S>()),
             keys_of_condition: |op| S::keys_of_condition(op.get::<S>()),
             keys_of_query: |query| S::keys_of_query(query.get::<S>()),

@@ -401,7 +401,10 @@ impl ModelClient {
                 }
                 next.last_answer = Some(ObservedAnswer { ts, answer });
             }
-            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => {}
+            Event::Told { .. }
+            | Event::StateLost { .. }
+            | Event::Panicked(_)
+            | Event::QueryRefused { .. } => {}
         }
     }
 

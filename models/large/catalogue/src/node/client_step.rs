@@ -232,7 +232,10 @@ impl ClientStep<'_> {
         let ended = self.before.in_flight.keys().filter(|n| !self.after.in_flight.contains_key(n));
         let told = self.fx.events.iter().filter_map(|event| match event {
             Event::Acknowledged { id, .. } | Event::Answered { id, .. } => Some(*id),
-            Event::Told { .. } | Event::StateLost { .. } | Event::Panicked(_) => None,
+            Event::Told { .. }
+            | Event::StateLost { .. }
+            | Event::Panicked(_)
+            | Event::QueryRefused { .. } => None,
         });
         let finished = match self.input {
             Input::Cancel(Cancel::InFlight { number }) => Some(*number),

@@ -605,7 +605,9 @@ impl<'a> ConsensusStep<'a> {
         // The proposal ends before an update that the service cannot decide behind its earlier ones.
         let must_wait = |at: &usize| {
             let mut earlier = records.iter().take(*at);
-            earlier.any(|earlier| Application::must_follow(&expected[*at].op, &earlier.update.op))
+            earlier.any(|earlier| {
+                (Application::STORE_HOOKS.must_follow)(&expected[*at].op, &earlier.update.op)
+            })
         };
         if let Some(at) = (0..expected.len()).find(must_wait) {
             expected.truncate(at);

@@ -370,18 +370,18 @@ impl Search<'_> {
 
     /// Returns whether a member records an update now.
     fn admits(&self, member: &Member, op: &StoreOp, prev: &Timestamp) -> bool {
-        let ask = |applied| member.store.admits(op, prev, applied);
+        let ask = |applied| (Store::STORE_HOOKS.admits)(&member.store, op, prev, applied);
         match (self.bug, ask(&member.applied)) {
             (_, Admittance::Yes) | (Some(StoreBug::AdmitsEverything), _) => true,
             (Some(StoreBug::AdmitsBeforeDependencies), Admittance::Wait) => {
                 ask(prev) == Admittance::Yes
             }
-            (Some(StoreBug::ForgetsFloor), Admittance::No) => member.floors.len() < 2,
+            (Some(StoreBug::ForgetsFloor), Admittance::No(_)) => member.floors.len() < 2,
             // Only a long counter has timeouts.
-            (Some(StoreBug::GuardsOnlyLongCounters), Admittance::No) => {
+            (Some(StoreBug::GuardsOnlyLongCounters), Admittance::No(_)) => {
                 member.store.timeouts().is_empty()
             }
-            (_, Admittance::No | Admittance::Wait) => false,
+            (_, Admittance::No(_) | Admittance::Wait) => false,
         }
     }
 

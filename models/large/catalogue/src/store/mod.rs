@@ -198,7 +198,8 @@ impl StoreUpdate {
 
     /// Returns whether a leader leaves this update for its next proposal, behind the operation `earlier`.
     pub(crate) fn must_follow(&self, earlier: &StoreOp) -> bool {
-        self.bug != Some(StoreBug::NeverPostpones) && Store::must_follow(&self.op, earlier)
+        self.bug != Some(StoreBug::NeverPostpones)
+            && (Store::STORE_HOOKS.must_follow)(&self.op, earlier)
     }
 
     /// Returns the operation that a replica applies.

@@ -40,7 +40,7 @@ const UNKNOWN_FENCES_FROM: u64 = 1 << 40;
 pub(crate) struct ReferenceStore {
     keys: BTreeMap<String, Vec<Write>>,
     /// The versions that the real store has shown, each with its writes.
-    versions: Vec<(Version, Vec<(Source, Entry)>)>,
+    versions: Vec<(Version, Vec<(RequestId, Entry)>)>,
 }
 
 #[derive(Clone)]
@@ -55,13 +55,6 @@ struct Write {
     deadline_ms: Option<u64>,
     /// The fencing token, if the write is a client's place in the queue of a lock.
     fence: Option<u64>,
-}
-
-/// The identity of a write. Together with its [`Entry`], it determines the version of the key.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Source {
-    Update(RequestId),
-    Expiring { ttl_ms: u64 },
 }
 
 /// The content of a write: a whole value, or one part of a counter, set, map or list.
@@ -282,10 +275,7 @@ impl ReferenceStore {
     /// Returns the version of a key, if a client can know it.
     pub fn version(&self, key: &str) -> Option<Version> {
         match &self.sources_of(key)[..] {
-            [(Source::Update(id), Entry::Whole(_))] => Some(Version::from_write(*id)),
-            [(Source::Expiring { ttl_ms }, Entry::Whole(blob))] => {
-                Some(Version::from_expiring(blob, *ttl_ms))
-            }
+            [(id, Entry::Whole(_))] => Some(Version::from_write(*id)),
             writes => self.versions.iter().find(|(_, old)| old == writes).map(|(known, _)| *known),
         }
     }
@@ -344,16 +334,25 @@ impl ReferenceStore {
         self.keys.retain(|_, writes| !writes.is_empty());
     }
 
-    /// Returns whether a change writes a collection, and its key has a value of another kind.
+    /// Returns whether a change writes a collection while its key has a value of another kind, or removes
+    /// from a collection while its key has only such values.
     fn is_of_other_kind(&self, change: &StoreOp) -> bool {
         let is_other = |value: &StoreValue| match change {
             StoreOp::Add { .. } => !matches!(value, StoreValue::Counter(_)),
-            StoreOp::Insert { .. } => !matches!(value, StoreValue::Set(_)),
-            StoreOp::SetField { .. } => !matches!(value, StoreValue::Map(_)),
-            StoreOp::Push { .. } => !matches!(value, StoreValue::List(_)),
+            StoreOp::Insert { .. } | StoreOp::Remove { .. } => !matches!(value, StoreValue::Set(_)),
+            StoreOp::SetField { .. } | StoreOp::DeleteField { .. } => {
+                !matches!(value, StoreValue::Map(_))
+            }
+            StoreOp::Push { .. } | StoreOp::Pull { .. } => !matches!(value, StoreValue::List(_)),
             _ => false,
         };
-        self.values(change.key()).iter().any(is_other)
+        let is_removal = matches!(
+            change,
+            StoreOp::Remove { .. } | StoreOp::DeleteField { .. } | StoreOp::Pull { .. }
+        );
+
+        let values = self.values(change.key());
+        values.iter().any(is_other) && (!is_removal || values.iter().all(is_other))
     }
 
     fn holds(&self, condition: &Condition) -> bool {
@@ -428,12 +427,9 @@ impl ReferenceStore {
     }
 
     /// Returns the identity and content of each write of a key, in a canonical order.
-    fn sources_of(&self, key: &str) -> Vec<(Source, Entry)> {
-        let source = |write: &Write| {
-            write.ttl_ms.map_or(Source::Update(write.id), |ttl_ms| Source::Expiring { ttl_ms })
-        };
+    fn sources_of(&self, key: &str) -> Vec<(RequestId, Entry)> {
         let writes = self.keys.get(key).into_iter().flatten();
-        let mut all: Vec<_> = writes.map(|write| (source(write), write.entry.clone())).collect();
+        let mut all: Vec<_> = writes.map(|write| (write.id, write.entry.clone())).collect();
         all.sort();
         all
     }

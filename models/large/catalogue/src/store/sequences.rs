@@ -500,6 +500,10 @@ impl Run {
             batch(Vec::new()).only_if(is_holder("ann")),
             batch(vec![insert.clone(), insert.clone()]).only_if(Condition::Absent("c".into())),
             insert.only_if(Condition::Absent("c".into())),
+            StoreOp::Remove { key: key(), element: "e".into() }
+                .only_if(Condition::Absent("c".into())),
+            StoreOp::DeleteField { key: key(), field: "f".into() }
+                .only_if(Condition::Absent("c".into())),
             batch(vec![write(KEY, "x", None), write("b", "x", None)])
                 .only_if(Condition::Absent("c".into())),
         ];
@@ -538,7 +542,9 @@ impl Run {
 
         for (missed, _) in self.seen.entries().filter(|(_, count)| *count > 0) {
             let prev = self.seen.with(missed, 0);
-            for op in ops.iter().filter(|op| self.store.has_seen_enough(op, &prev)) {
+            for op in
+                ops.iter().filter(|op| (Store::STORE_HOOKS.has_seen_enough)(&self.store, op, &prev))
+            {
                 let is_same = items_after(op, &prev) == items_after(op, &self.seen);
                 ensure!(is_same, "claims that {op:?} has seen enough with {prev:?}");
             }
