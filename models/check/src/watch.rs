@@ -7,6 +7,7 @@ use chinwag_models::{
     search::{Obstacle, Outcome, Report},
 };
 use std::{
+    env,
     io::{self, IsTerminal, Write},
     sync::{
         Arc, Mutex,
@@ -105,8 +106,8 @@ pub fn wait_for<S: Checked>(
     Report { is_folded: is_folded(), ..Report::new(states(), Outcome::Unfinished(obstacle)) }
 }
 
-/// A line that shows the progress once a second, if standard error is a terminal. Dropping it erases the
-/// line.
+/// A line that shows the progress once a second, if standard error is a terminal that knows escape codes.
+/// Dropping it erases the line.
 pub struct ProgressLine {
     began: Instant,
     updated: Instant,
@@ -149,7 +150,7 @@ impl ProgressLine {
     }
 
     fn is_due(&self) -> bool {
-        self.updated.elapsed() >= Duration::from_secs(1) && io::stderr().is_terminal()
+        self.updated.elapsed() >= Duration::from_secs(1) && can_replace_lines()
     }
 
     fn show(&mut self, text: &str) {
@@ -167,7 +168,15 @@ impl Drop for ProgressLine {
     }
 }
 
+fn can_replace_lines() -> bool {
+    io::stderr().is_terminal() && env::var_os("TERM").is_none_or(|term| term != "dumb")
+}
+
 fn replace_line(text: &str) {
+    // Without wrapping, a narrow terminal cuts the text off, so that it stays on the row that we erase. A
+    // single write switches wrapping off and on, so that an interrupt cannot leave it off.
+    let line = format!("\r\x1b[K\x1b[?7l{text}\x1b[?7h");
+
     // The search goes on even if the terminal is gone.
-    let _ = write!(io::stderr(), "\r\x1b[K{text}");
+    let _ = io::stderr().write_all(line.as_bytes());
 }

@@ -395,7 +395,11 @@ fn explorer_ends_if_its_search_fills_the_memory() {
 fn long_search_shows_its_progress_on_a_terminal() {
     let search = Process::on_terminal(&HUGE);
 
-    assert!(search.line_with(" states after ").ends_with(" states/s"));
+    let line = search.line_with(" states after ");
+
+    // The two escape codes keep the line from wrapping. The terminal may echo their first byte as `^[`.
+    let line = line.replace("^[", "\x1b");
+    assert!(line.contains("\x1b[?7l") && line.ends_with(" states/s\x1b[?7h"), "{line:?}");
 }
 
 #[track_caller]

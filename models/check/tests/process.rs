@@ -61,6 +61,7 @@ impl Process {
         // A new terminal echoes all that is written to it.
         let terminal = File::options().read(true).write(true).open("/dev/ptmx").unwrap();
         let mut command = Command::new(PROGRAM);
+        command.env("TERM", "xterm");
         command.args(args).stdout(Stdio::null()).stderr(terminal.try_clone().unwrap());
         Self::watch(command.spawn().unwrap(), terminal)
     }

@@ -45,6 +45,7 @@ impl Console {
     /// Returns the console for these options and this terminal.
     pub fn new(common: &CommonArgs) -> Self {
         let no_color = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
+        let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
         let columns = || terminal_size::terminal_size().map(|(width, _)| usize::from(width.0));
         let uses_stderr = common.json.as_deref().is_some_and(is_standard_output);
         let is_terminal = if uses_stderr { stderr().is_terminal() } else { stdout().is_terminal() };
@@ -52,7 +53,7 @@ impl Console {
         Console {
             quiet: common.quiet,
             uses_stderr,
-            colour: is_terminal && !no_color && !common.no_color,
+            colour: is_terminal && !is_dumb && !no_color && !common.no_color,
             ascii: common.ascii,
             width: common.width.or_else(columns).unwrap_or(DEFAULT_WIDTH).clamp(60, 200),
         }
