@@ -12,6 +12,9 @@ import time
 # Timeout in seconds. It is long because the machine may be busy.
 TIMEOUT = 90
 
+# The bits of the modifier keys.
+ALT, CTRL, META = 1, 2, 4
+
 
 def says(where, words):
     """An expression that tests whether an element contains these words."""
@@ -131,11 +134,11 @@ class Chromium:
         self.evaluate(f"""{{ const field = document.querySelector({json.dumps(where)});
             field.value = {json.dumps(text)}; field.dispatchEvent(new Event('input')); }}""")
 
-    def press(self, key):
-        """Presses a key."""
-        text = {"text": key} if len(key) == 1 else {}
-        self.call("Input.dispatchKeyEvent", type="keyDown", key=key, **text)
-        self.call("Input.dispatchKeyEvent", type="keyUp", key=key)
+    def press(self, key, modifiers=0):
+        """Presses a key, together with modifiers such as `CTRL`."""
+        text = {"text": key} if len(key) == 1 and not modifiers else {}
+        self.call("Input.dispatchKeyEvent", type="keyDown", key=key, modifiers=modifiers, **text)
+        self.call("Input.dispatchKeyEvent", type="keyUp", key=key, modifiers=modifiers)
 
     def picture(self, path):
         """Writes a screenshot to a PNG file."""

@@ -13,8 +13,8 @@ import tempfile
 import threading
 from urllib.parse import urlsplit
 
-from chromium import TIMEOUT, Chromium, marks_as_old, says
-from servers import hung
+from chromium import ALT, CTRL, META, TIMEOUT, Chromium, marks_as_old, says
+from servers import Servers, hung
 
 # How long to wait for a process, which a failed test may have left stopped.
 END_WITHIN = 20
@@ -147,6 +147,12 @@ def it_pauses(page):
     page.wait(f"document.body.dataset.looks !== '{looks}'")
 
 
+def it_leaves_shortcuts_to_the_browser(page):
+    for modifier in (ALT, CTRL, META):
+        page.press("p", modifier)
+        assert text(page, "#pause") == "Pause", modifier
+
+
 def it_keeps_a_selection(page):
     page.evaluate("getSelection().selectAllChildren(document.querySelector('[data-party=rm0] dt'))")
     looks = page.evaluate("Number(document.body.dataset.looks)")
@@ -210,6 +216,28 @@ def it_shows_only_real_links_of_a_read_replica(page, cluster):
     assert "?" not in text(page, "#links"), text(page, "#links")
 
 
+def it_shortens_the_requests_of_the_data_page(page, program, pictures):
+    with Servers(program) as servers:
+        url = servers.cluster("--watch")[0]["url"]
+        page.open(f"{url}/")
+        page.wait(says("#about", "No keys here"))
+
+        # The record stays in the log while rm2 lacks it.
+        servers.change_links("cut", "rm2")
+        page.fill("#edit [name=key]", "door")
+        page.click("#save")
+        page.wait(says("#done", "Saved"))
+        page.open(servers.live_view)
+        page.wait(says("[data-party=rm0] table", "stable"))
+
+        if pictures:
+            page.picture(os.path.join(pictures, "live-request.png"))
+        hidden = page.evaluate("""[...document.querySelectorAll('#parties .scroll')]
+            .map((table) => table.scrollWidth - table.clientWidth)""")
+        assert not any(hidden), f"{hidden} pixels are outside the cards"
+        page.open("about:blank")
+
+
 def main():
     program, chromium = sys.argv[1:3]
     pictures = sys.argv[3] if len(sys.argv) > 3 else None
@@ -223,6 +251,7 @@ def main():
             a_stopped_peers_lag_is_seen(page, cluster)
             a_held_back_query_is_seen_and_leaves(page, cluster)
             it_pauses(page)
+            it_leaves_shortcuts_to_the_browser(page)
             it_keeps_a_selection(page)
             # A replica that was started by hand bypasses the links, so the partition needs a new start.
             page.open("about:blank")
@@ -250,6 +279,7 @@ def main():
             cluster.close()
             cluster = Cluster(program, os.path.join(directory, "third"), "--read-replicas", "1")
             it_shows_only_real_links_of_a_read_replica(page, cluster)
+            it_shortens_the_requests_of_the_data_page(page, program, pictures)
             print("ok the live view: gossip, lag, a held-back query, a phone, a hang, restarts, a read replica")
         finally:
             page.close()

@@ -81,8 +81,12 @@ class Servers(ExitStack):
                                    "--dir", f"{self.directory}/cluster", *options,
                                    stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
         started = json.loads(self.launcher.stdout.readline())
-        self.config = started["config"]
+        self.config, self.live_view = started["config"], started.get("watch")
         return [{**replica, "url": replica["api"].removesuffix("/v1")} for replica in started["replicas"]]
+
+    def change_links(self, *words):
+        """Cuts, delays or heals links of a cluster that was started with `--watch`."""
+        self.run(self.program, "cluster", "--dir", os.path.dirname(self.config), *words)
 
     def stop_cluster(self):
         self.launcher.terminate()

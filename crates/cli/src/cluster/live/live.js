@@ -110,7 +110,8 @@ function pause() {
 }
 
 $('pause').addEventListener('click', pause);
-document.addEventListener('keydown', ({ key, target }) => {
-  if (key === 'p' && target.tagName !== 'BUTTON') pause();
+document.addEventListener('keydown', ({ key, ctrlKey, metaKey, altKey, repeat }) => {
+  // With a modifier, the key is a shortcut of the browser, such as the one for printing.
+  if (key === 'p' && !ctrlKey && !metaKey && !altKey && !repeat) pause();
 });
 poll(EVERY_MS, look, disableSwitches);

@@ -148,9 +148,9 @@ export function table(title, heads, body, empty) {
 
 const cell = (...children) => el('td', {}, ...children);
 
-/** The name of a request. The long number of a real client is shortened; the tooltip shows all of it. */
+/** The name of a request. Long numbers, as of a real client or an idempotency key, are cut; the tooltip has all. */
 function request(id) {
-  const cut = id.replace(/^fe\d{5,}(?=\d{4}#)/, 'fe…');
+  const cut = id.replace(/^fe\d{5,}(?=\d{4}#)/, 'fe…').replace(/#[\d.]{6,}(?=[\d.]{3}$)/, '#…');
   return cut === id ? id : el('span', { title: id }, cut);
 }
 
