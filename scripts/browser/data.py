@@ -5,6 +5,7 @@ Arguments: the program `chinwag`, Chromium, and optionally a directory for scree
 
 import json
 import os
+import re
 import shutil
 import sys
 
@@ -21,6 +22,10 @@ def row(key):
     return f"[data-key={json.dumps(key)}]"
 
 
+def is_disabled(where):
+    return f"document.querySelector({json.dumps(where)}).matches(':disabled, [aria-disabled=true]')"
+
+
 def save(page, key, text):
     page.fill("#edit [name=key]", key)
     page.fill("#edit [name=text]", text)
@@ -32,6 +37,7 @@ def choose(page, key, words):
     """Clicks on a key as soon as its row has these words."""
     page.wait(says(row(key), words))
     page.click(f"{row(key)} button")
+    page.wait(f"{FORM}.key.value === {json.dumps(key)}")
 
 
 def answer(page, question, button):
@@ -39,11 +45,41 @@ def answer(page, question, button):
     page.click(button)
     # The dialog reports its end in a later task, and until then the form ignores clicks.
     if button == "#no":
-        page.wait("!document.getElementById('delete').disabled")
+        page.wait("!" + is_disabled("#delete"))
 
 
 def text(page, where):
     return page.evaluate(f"document.querySelector({json.dumps(where)}).innerText")
+
+
+def texts(page, where):
+    return page.evaluate(f"[...document.querySelectorAll({json.dumps(where)})].map((one) => one.innerText)")
+
+
+def in_form(page):
+    """The text and the time to live in the form."""
+    return page.evaluate(f"[{FORM}.text.value, {FORM}.ttl.value]")
+
+
+def press_button(page, where):
+    """Activates a button with the keyboard."""
+    page.wait("!" + is_disabled(where))
+    page.evaluate(f"document.querySelector({json.dumps(where)}).focus()")
+    page.press(" ")
+
+
+def has_focus(page, where):
+    return page.evaluate(f"document.activeElement.matches({json.dumps(where)})")
+
+
+def put_concurrently(other, key, text, ttl_ms=None):
+    """Writes a text that replaces no other, as on the far side of a partition."""
+    write = {"write": {"key": key, "value": {"text": text}, "ttl_ms": ttl_ms}}
+    other.update({"with_context": {"context": "0", "changes": [write]}})
+
+
+def deadline(other, key):
+    return other.query({"parts": {"prefix": key}})["parts"]["parts"][0]["expires_ms"]
 
 
 def lose_next_reply(page):
@@ -65,8 +101,8 @@ def stored(other, key):
 
 def edits_and_follows(page, other, pictures):
     page.wait(says("#about", "No keys here"))
-    for key, text in [("doors/front", "open"), ("doors/garage", "shut"), ("lamps/hall", "on <b>")]:
-        save(page, key, text)
+    for key, value in [("doors/front", "open"), ("doors/garage", "shut"), ("lamps/hall", "on <b>")]:
+        save(page, key, value)
     other.put("logo", b"\x89PNG\r\n\x1a\n")
     other.put("notes", "Water the plants on Monday and on Thursday. " * 46)
     other.put("presence/ann", "in the kitchen", ttl=3600)
@@ -100,6 +136,7 @@ def edits_and_follows(page, other, pictures):
         page.look(width, 600, dark)
         widest = page.evaluate("document.scrollingElement.scrollWidth")
         assert widest <= width, f"data{name}: {widest} pixels wide"
+        assert text(page, f"{row('logo')} .value") == "89 50 4e 47 0d 0a 1a 0a\n8 bytes"
         if pictures:
             page.picture(os.path.join(pictures, f"data{name}.png"))
 
@@ -110,7 +147,7 @@ def asks_before_it_destroys(page, url):
 
     # A counter cannot be saved as a text by accident, whether its key was chosen or typed.
     choose(page, "visits", "42")
-    assert page.evaluate("document.getElementById('save').disabled")
+    assert page.evaluate(is_disabled("#save"))
     save(page, "lamps/porch", "off")
     page.fill("#edit [name=key]", "visits")
     page.click("#save")
@@ -152,10 +189,63 @@ def says_whether_more_keys_follow(page, other):
     page.wait(says("#about", "100 keys on this page. More follow."))
     page.click("#next")
     page.wait(says("#about", "1 key on this page."))
-    assert page.evaluate("document.getElementById('next').disabled")
+    assert page.evaluate(is_disabled("#next"))
     page.click("#previous")
     page.wait(says("#about", "100 keys on this page. More follow."))
+
+    page.click("#last")
+    page.wait(f"document.querySelector('{row('many/100')}')")
+    assert texts(page, "#entries button") == [f"many/{number:03}" for number in range(1, 101)]
+    page.click("#previous")
+    page.wait(says("#about", "1 key on this page. More follow."))
+    assert page.evaluate(is_disabled("#previous"))
     other.delete_prefix("many/")
+    page.fill("#find [name=prefix]", "")
+
+
+def promises_no_keys_after_a_large_last_value(page, other):
+    other.put("full/1", "x" * 40_000)
+    page.fill("#find [name=prefix]", "full/")
+    page.wait(says(row("full/1"), "40,000 characters"))
+    page.wait("document.getElementById('about').innerText === '1 key on this page.'")
+    assert page.evaluate(is_disabled("#next"))
+
+    other.put("full/2", "x")
+    page.wait(says("#about", "1 key on this page. More follow."))
+    other.delete_prefix("full/")
+    page.fill("#find [name=prefix]", "")
+
+
+def keeps_the_place_and_the_focus(page, other):
+    other.batch({"put": {"key": f"far/{number:03}", "value": "x"}} for number in range(101))
+    page.fill("#find [name=prefix]", "far/")
+    page.wait(says("#about", "100 keys"))
+
+    def is_in_view(where):
+        box = page.evaluate(f"document.querySelector({json.dumps(where)}).getBoundingClientRect().toJSON()")
+        return 0 <= box["top"] and box["bottom"] <= page.evaluate("innerHeight")
+
+    page.look(1280, 600)
+    page.evaluate(f"document.querySelector('{row('far/080')}').scrollIntoView({{ block: 'center' }})")
+    choose(page, "far/080", "x")
+    assert is_in_view(row("far/080")) and is_in_view("#save")
+
+    press_button(page, "#save")
+    page.wait(says("#done", "Saved “far/080”"))
+    assert has_focus(page, "#save")
+
+    # A phone has room only for the table or for the form.
+    page.look(390, 600)
+    choose(page, "far/040", "x")
+    assert is_in_view("#save")
+    page.click("#back")
+    assert is_in_view(row("far/040"))
+    page.look(1280, 600)
+
+    press_button(page, "#next")
+    page.wait(says("#about", "1 key on this page."))
+    assert has_focus(page, "#next")
+    other.delete_prefix("far/")
     page.fill("#find [name=prefix]", "")
 
 
@@ -168,8 +258,115 @@ def saves_once(page, other):
     assert saved[0] == ["first"], saved
 
     save(page, "once", "first")
-    assert stored(other, "once") == saved
+    again = stored(other, "once")
+    assert again[0] == ["first"] and again[1] != saved[1], again
     assert text(page, "#done") == "Saved “once”."
+
+    page.fill("#edit [name=text]", "second")
+    assert text(page, "#done") == ""
+    save(page, "once", "second")
+
+
+def renews_a_time_to_live(page, other):
+    page.fill("#edit [name=ttl]", "3600")
+    save(page, "lease", "mine")
+    first = int(deadline(other, "lease"))
+
+    save(page, "lease", "mine")
+    assert int(deadline(other, "lease")) > first
+
+    # A renewal by another client does not change the version, but the countdown follows it.
+    other.put("lease", "mine", ttl=3600)
+    renewed = deadline(other, "lease")
+    page.wait(f"document.querySelector('#stored [data-expires-ms]').dataset.expiresMs === '{renewed}'")
+    page.fill("#edit [name=ttl]", "")
+    save(page, "lease", "mine")
+
+
+def shows_when_each_part_expires(page, other):
+    # The countdown goes by the server's clock.
+    page.evaluate("{ const now = Date.now; Date.now = () => now() + 86_400_000; }")
+    other.update({"add": {"key": "rate", "amount": 2}})
+    other.update({"add": {"key": "rate", "amount": 5, "ttl_ms": 3_000_000}})
+    other.put("rate/longer", "another key")
+    page.wait(says(row("rate"), "7"))
+    choose(page, "rate", "counter, with expiring parts")
+
+    page.wait(says("#stored", "expires in"))
+    lasting, expiring = texts(page, "#stored .part")
+    assert lasting == "2\nnever expires", lasting
+    assert re.fullmatch(r"5\ntime to live 3000 s, expires in (4\d|50) min \d+ s", expiring), expiring
+    page.wait("!" + says("#stored", expiring))
+    assert not page.evaluate(f"{FORM}.ttl.checkVisibility()")
+
+    other.update({"insert": {"key": "tags", "element": "brief", "ttl_ms": 7_000_000}})
+    choose(page, "tags", "set of 1, with expiring parts")
+    page.wait(says("#stored .part", '"brief"\ntime to live 7000 s, expires in 1 h'))
+
+
+def shows_each_concurrent_text(page, other, pictures):
+    versions = ["one\ntwo\nthree\nleft", "one\ntwo\nthree\nright"]
+    put_concurrently(other, "both", versions[0], ttl_ms=3_000_000)
+    put_concurrently(other, "both", versions[1])
+    page.wait(f"document.querySelectorAll('{row('both')} .value').length === 2")
+    kinds = texts(page, f"{row('both')} .kind")
+    assert kinds == ["text, 4 lines, time to live 3000 s", "text, 4 lines"], kinds
+
+    choose(page, "both", "one")
+    assert texts(page, "#stored .content") == versions
+    assert in_form(page) == [versions[1], ""]
+    page.wait(says("#stored .text:first-child", "time to live 3000 s, expires in"))
+    if pictures:
+        page.look(1280, 800)
+        page.picture(os.path.join(pictures, "data-concurrent.png"))
+        page.look(1280, 600)
+
+    page.click("#stored [name=edit]")
+    until(lambda: in_form(page) == [versions[0], "3000"])
+    page.fill("#edit [name=ttl]", "")
+    save(page, "both", "merged")
+    assert stored(other, "both")[0] == ["merged"]
+
+    # The values of a key that was only typed are in the question.
+    for version in versions:
+        put_concurrently(other, "typed", version)
+    page.fill("#edit [name=key]", "typed")
+    page.click("#save")
+    page.wait("document.getElementById('confirm').open")
+    assert texts(page, "#confirm .content") == versions
+    answer(page, "Replace it?", "#no")
+
+
+def shows_concurrent_texts_that_exceed_an_answer(page, other):
+    versions = [letter * 900_000 for letter in "abcde"]
+    for version in versions:
+        put_concurrently(other, "huge", version)
+
+    # Hidden texts need no layout, which would take seconds.
+    page.evaluate("document.querySelector('aside').style.display = 'none'")
+    choose(page, "huge", "too large")
+    page.wait("document.querySelectorAll('#stored .content').length === 5")
+    assert texts(page, "#stored .content") == versions
+    other.delete("huge")
+    choose(page, "both", "merged")
+    page.evaluate("document.querySelector('aside').style.display = ''")
+
+
+def keeps_a_draft(page):
+    def asks_before_it_closes():
+        return page.evaluate("!dispatchEvent(new Event('beforeunload', { cancelable: true }))")
+
+    choose(page, "lamps/porch", "off")
+    assert not asks_before_it_closes()
+    page.fill("#edit [name=text]", "a draft")
+    page.click(f"{row('lamps/hall')} button")
+    answer(page, "not saved", "#no")
+    assert in_form(page) == ["a draft", ""]
+    assert asks_before_it_closes()
+
+    page.click(f"{row('lamps/hall')} button")
+    answer(page, "not saved", "#yes")
+    until(lambda: in_form(page) == ["on <b>", ""])
 
 
 def retries_without_a_second_effect(page, other):
@@ -186,6 +383,8 @@ def retries_without_a_second_effect(page, other):
     newer = stored(other, "doubt")
     save(page, "doubt", "new")
     assert stored(other, "doubt") == newer
+    assert in_form(page) == ["newer", ""]
+    assert "Another client has changed it since" in text(page, "#done")
 
     # A correction replaces the text whose reply was lost.
     save_in_doubt("nwe")
@@ -209,14 +408,14 @@ def has_nothing_to_delete(page):
 
 
 def shows_that_a_value_is_cut(page, other):
-    texts = {"cut/lines": "a\nb\nc\nd\ne", "cut/long": "x" + "🍏" * 500, "cut/whole": "a\nb\nc"}
-    for key, value in texts.items():
+    plain = {"cut/lines": "a\nb\nc\nd\ne", "cut/long": "x" + "🍏" * 500, "cut/whole": "a\nb\nc"}
+    for key, value in plain.items():
         other.put(key, value)
     sets = {"cut/set1": ["a\nb", "c"], "cut/set2": ["a", "b\nc"]}
     other.batch({"insert": {"key": key, "element": element}} for key in sets for element in sets[key])
     page.wait(says(row("cut/set2"), "set of 2"))
 
-    shown = [text(page, f"{row(key)} .content") for key in [*texts, *sets]]
+    shown = [text(page, f"{row(key)} .content") for key in [*plain, *sets]]
     cut = ["a\nb\nc … more", "x" + "🍏" * 99 + " … more"]
     assert shown == [*cut, "a\nb\nc", '"a\\nb"\n"c"', '"a"\n"b\\nc"'], shown
 
@@ -227,12 +426,18 @@ def pages_through_a_large_set(page, other):
         other.batch({"insert": {"key": "large", "element": element}} for element in elements)
 
     choose(page, "large", "too large for the table, about 4,8")
-    page.wait(says("#done", "shows 3 of 300 elements"))
-    page.click("#more")
-    page.wait(says("#done", "shows 6 of 300 elements"))
-
-    starts = page.evaluate(f"{FORM}.text.value.split('\\n').map((line) => Number(line.slice(1, 4)))")
-    assert starts == list(range(6)), starts
+    for button, words, numbers in [
+        (None, "first 3", range(3)),
+        ("more", "first 6", range(6)),
+        ("turn", "last 3", range(297, 300)),
+        ("more", "last 6", range(294, 300)),
+    ]:
+        if button:
+            press_button(page, f"#stored [name={button}]")
+        page.wait(says("#stored [role=status]", f"{words} of 300 elements"))
+        starts = [int(line[1:4]) for line in text(page, "#stored .parts").splitlines()]
+        assert starts == list(numbers), starts
+    assert has_focus(page, "#stored [name=more]")
     other.delete("large")
 
 
@@ -280,10 +485,41 @@ def asks_before_it_writes_to_another_cluster(page, servers):
     assert stored(other, "lamps/hall")[0] == ["of the new cluster"]
 
 
+def waits_for_slow_replicas(page, servers):
+    servers.stop_cluster()
+    page.open(servers.cluster("--watch")[0]["url"] + "/")
+    is_current(page)
+    page.evaluate("""{ window.said = new Set();
+        const note = () => said.add(document.body.innerText.match(/\\w+ does not answer/)?.[0]);
+        new MutationObserver(note).observe(document.body, { childList: true, characterData: true, subtree: true });
+        performance.clearResourceTimings(); }""")
+
+    servers.change_links("delay", "1000", "rm0")
+    page.wait("""performance.getEntriesByType('resource')
+        .some(({ name, duration }) => name.endsWith('/replicas') && duration > 2000)""")
+    is_current(page)
+    said = page.evaluate("[...said].filter((words) => words)")
+    assert said == [], said
+
+    servers.change_links("heal")
+    servers.change_links("cut", "rm2")
+    page.wait(says("#replicas", "rm2 does not answer"))
+    servers.change_links("heal")
+
+
 def use(page, token):
     page.wait("document.getElementById('access').offsetHeight")
     page.fill("#access [name=token]", token)
     page.click("#access button")
+
+
+def leads_to_the_field_for_the_token(page):
+    page.wait(says("#about", "Enter a token"))
+    page.fill("#edit [name=key]", "door")
+    page.click("#save")
+    page.wait(says("#done", "was not saved"))
+    assert text(page, "#done") == "“door” was not saved. Enter a token in the field “Token” at the top."
+    assert has_focus(page, "#access [name=token]")
 
 
 def guides_a_limited_token(page):
@@ -327,14 +563,22 @@ def main():
         asks_before_it_destroys(page, url)
         keeps_the_work_of_others(page, other)
         says_whether_more_keys_follow(page, other)
+        promises_no_keys_after_a_large_last_value(page, other)
+        keeps_the_place_and_the_focus(page, other)
+        keeps_a_draft(page)
         saves_once(page, other)
+        renews_a_time_to_live(page, other)
+        shows_each_concurrent_text(page, other, pictures)
+        shows_concurrent_texts_that_exceed_an_answer(page, other)
         retries_without_a_second_effect(page, other)
         has_nothing_to_delete(page)
         shows_that_a_value_is_cut(page, other)
         pages_through_a_large_set(page, other)
+        shows_when_each_part_expires(page, other)
         assert page.problems == [], page.problems
 
         page.open(f"{servers.gateway()}/")
+        leads_to_the_field_for_the_token(page)
         guides_a_limited_token(page)
         lets_a_token_be_corrected(page)
         assert all("status of 40" in problem for problem in page.problems), page.problems
@@ -343,9 +587,10 @@ def main():
         page.open(f"{url}/")
         survives_a_hang(page, replicas, pictures)
         survives_a_restart(page, servers, pictures)
+        waits_for_slow_replicas(page, servers)
         asks_before_it_writes_to_another_cluster(page, servers)
         assert all("Failed to load resource" in problem for problem in page.problems), page.problems
-        print("ok the data page: edits, retries, changes of others, kinds, tokens, a phone, a hang, restarts")
+        print("ok the data page: edits, drafts, retries, expiry, concurrent texts, tokens, a phone, slow links, restarts")
 
 
 main()
