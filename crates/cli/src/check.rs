@@ -15,7 +15,6 @@ use clap::Args;
 use indicatif::HumanCount;
 use serde_json::{Value, json};
 use std::{
-    env,
     fs::File,
     io::{self, IsTerminal},
     num::NonZeroUsize,
@@ -185,8 +184,6 @@ impl Printer {
         let uses_stderr = args.json.as_deref().is_some_and(is_stdout);
         let is_terminal =
             if uses_stderr { io::stderr().is_terminal() } else { io::stdout().is_terminal() };
-        let no_color =
-            args.no_color || env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
 
         // Create the file now, so that a wrong path is reported before a search that can take minutes.
         let json_file = match &args.json {
@@ -203,7 +200,7 @@ impl Printer {
             json_file,
             is_verbose: args.verbose,
             uses_stderr,
-            has_colours: is_terminal && !no_color,
+            has_colours: is_terminal && !args.no_color && crate::output::allows_colours(),
         })
     }
 

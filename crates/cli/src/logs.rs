@@ -88,7 +88,7 @@ pub fn start_from_environment() {
 
 fn install(filter: Targets, format: LogFormat) {
     let filter = without_library_details(filter);
-    let colour = io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none();
+    let colour = io::stderr().is_terminal() && crate::output::allows_colours();
 
     let (writer, guard) = NonBlockingBuilder::default()
         .lossy(true)

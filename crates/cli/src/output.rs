@@ -15,6 +15,12 @@ use std::{
 /// The program name that all help texts and messages are written with.
 const NAME: &str = "chinwag";
 
+/// Returns whether the environment allows colours at a terminal.
+pub fn allows_colours() -> bool {
+    let is_dumb = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
+    !is_dumb && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+}
+
 /// Returns the name by which this program was started.
 pub fn program_name() -> &'static str {
     static FOUND: OnceLock<String> = OnceLock::new();
