@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from unittest import TestCase, mock
 
-from chinwag import AsyncClient, Change, Client, Part
+from chinwag import AsyncClient, Change, Client, Part, Unavailable
 from chinwag._requests import Requests
 
 URL, ROOT = sys.argv[1:3]
@@ -97,6 +97,55 @@ def test_pages_continue_where_the_limit_ends() -> None:
             assert (names_of(rest), rest.after) == (names[7:], None), target
 
 
+def test_pages_continue_after_an_error() -> None:
+    reads: list[tuple[Any, str]] = [
+        (client.scan, "py-q/keys/"),
+        (client.entries, "py-q/keys/"),
+        (client.parts, "py-q/keys/"),
+        (client.elements, "py-q/long"),
+    ]
+    for read, target in reads:
+        pages = read(target)
+        values = [next(pages)]
+
+        for error in (Unavailable("no_answer", ""), KeyboardInterrupt()):
+            with mock.patch.object(Requests, "query", side_effect=error), raises(type(error)):
+                for value in pages:
+                    values.append(value)
+
+        assert [*values, *pages] == list(read(target)), target
+
+
+async def test_pages_continue_after_a_cancellation() -> None:
+    shared = AsyncClient(URL, session=client.session)
+    pages, abandoned = shared.keys("py-q/keys/"), shared.keys("py-q/keys/")
+
+    with raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await anext(pages)
+    await abandoned.aclose()
+
+    assert [key[-2:] async for key in pages] == NAMES
+    with raises(RuntimeError):
+        await anext(abandoned)
+
+
+def test_limit_can_be_huge() -> None:
+    assert len(list(client.keys("py-q/keys/", limit=sys.maxsize))) == len(NAMES)
+
+
+def test_push_between_takes_adjacent_places() -> None:
+    client.push("py-q/between", "b")
+    for value, index in [("d", 1), ("a", 0), ("c", 2)]:
+        places = [None, *(place for place, _ in client.get_list("py-q/between")), None]
+        after, before = places[index : index + 2]
+        client.batch(
+            [{"push_between": {"key": "py-q/between", "value": value, "after": after, "before": before}}]
+        )
+
+    assert texts_of([client.get_list("py-q/between")]) == ["a", "b", "c", "d"]
+
+
 def test_parts_have_deadlines() -> None:
     client.put("py-q/keys/bytes", b"\xff", ttl=3600)
 
@@ -166,6 +215,10 @@ with mock.patch.object(Requests, "query", record):
     test_last_entries_take_one_request()
     test_set_keeps_its_order_backward()
     test_pages_continue_where_the_limit_ends()
+    test_pages_continue_after_an_error()
+    asyncio.run(test_pages_continue_after_a_cancellation())
+    test_limit_can_be_huge()
+    test_push_between_takes_adjacent_places()
     test_parts_have_deadlines()
     asyncio.run(test_watch_follows_the_last_entries())
     test_wrong_bounds_are_refused()

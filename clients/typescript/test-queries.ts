@@ -99,6 +99,14 @@ await checkPages(
 await checkPages((options) => client.elements("js-q/long", options), namesIn);
 await checkPages((options) => client.elements("js-q/map", options), namesIn);
 
+// A loop that has stopped early leaves the rest to the next one.
+const resumed = client.scan("js-q/keys/");
+for await (const _ of resumed) break;
+assert.equal((await all(resumed)).length, NAMES.length - 1);
+
+// A limit can exceed that of a page.
+assert.equal((await all(client.keys("js-q/keys/", { limit: Number.MAX_SAFE_INTEGER }))).length, NAMES.length);
+
 // Parts have their deadlines.
 await client.put("js-q/keys/bytes", Uint8Array.of(255), { ttlMs: 3_600_000 });
 const parts = await all(client.parts("js-q/keys/"));

@@ -40,7 +40,10 @@ def _blocking(method: Method[P, Coroutine[Any, Any, T]]) -> Method[P, T]:
 
 
 class Pages(Generic[T]):
-    """An iterator that asks for one page after the other. Each page can come from a later state."""
+    """An iterator that asks for one page after the other. Each page can come from a later state.
+
+    After an error, the next call asks for the same page again.
+    """
 
     def __init__(self, inner: AsyncPages[T]) -> None:
         self._inner = inner

@@ -1,13 +1,18 @@
 """Reads keys, elements and parts in pages. `_client` sends the queries, and `_blocking` has `Pages`."""
 
-from collections.abc import AsyncGenerator, Awaitable, Callable
+from collections import deque
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Generic, Self, TypeVar
 
+from ._process import process
 from ._session import Session
 from ._types import Item, Part, checked, decode_item, decode_part, decode_values
 
 T = TypeVar("T")
+
+#: The greatest `limit` that a server takes. No page is that long, so a greater one means the same.
+_PAGE_LIMIT_MAX = 2**32 - 1
 
 
 @dataclass(frozen=True)
@@ -38,7 +43,8 @@ class PagedQuery:
             raise ValueError(f"`limit` must be at least 1, not {self.limit}")
 
     def to_query(self) -> Any:
-        bounds = {"after": self.after, "limit": self.limit}
+        limit = None if self.limit is None else min(self.limit, _PAGE_LIMIT_MAX)
+        bounds = {"after": self.after, "limit": limit}
         page = self.selection | {name: bound for name, bound in bounds.items() if bound is not None}
         return {"backward": {self.kind: page}} if self.backward else {self.kind: page}
 
@@ -51,7 +57,12 @@ class PagedQuery:
 
 
 class AsyncPages(Generic[T]):
-    """An iterator that asks for one page after the other. Each page can come from a later state."""
+    """An iterator that asks for one page after the other. Each page can come from a later state.
+
+    After an error or a cancellation, the next call asks for the same page again.
+    """
+
+    # This is no generator, because an exception would finish one, and the rest would look like the end.
 
     def __init__(
         self,
@@ -60,10 +71,17 @@ class AsyncPages(Generic[T]):
         query: PagedQuery,
         decode: Callable[[Any], Page[T]],
     ) -> None:
-        #: Gets the last page when the iteration ends. The generator has no reference to this object, because
-        #: a cycle would leave an abandoned one to the garbage collector.
-        self._last: list[Page[T]] = []
-        self._values = _read(session, ask, query, decode, self._last.append)
+        self._current_session = session
+        self._ask = ask
+        self._decode = decode
+        #: The session of the first request. Its successor could continue in older data.
+        self._session: Session | None = None
+
+        #: The query for the next page, or `None` after the last one.
+        self._query: PagedQuery | None = query
+        self._values: deque[T] = deque()
+        self._after: str | None = None
+        self._has_ended = self._is_abandoned = False
 
     @property
     def after(self) -> str | None:
@@ -71,19 +89,38 @@ class AsyncPages(Generic[T]):
 
         It is `None` if nothing follows. Raises `RuntimeError` unless the iteration has ended.
         """
-        if not self._last:
+        if not self._has_ended:
             raise RuntimeError("`after` is known only when the iteration has ended: end it with `limit`")
-        return cast(str | None, self._last[0].next)
+        return self._after
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> T:
-        return await anext(self._values)
+        if self._is_abandoned:
+            raise RuntimeError("`aclose` has abandoned this read before its end: begin another one")
+
+        while not self._values:
+            if not (query := self._query):
+                self._has_ended = True
+                raise StopAsyncIteration
+            await self._read(query)
+        return self._values.popleft()
 
     async def aclose(self) -> None:
-        """Abandons the iteration."""
-        await self._values.aclose()
+        """Abandons the iteration. If it has not ended, a further loop raises `RuntimeError`."""
+        self._is_abandoned = not self._has_ended
+
+    async def _read(self, query: PagedQuery) -> None:
+        self._session = self._session or self._current_session()
+        self._session.check()
+        page = self._decode(await self._ask(query.to_query()))
+
+        following = query.next_page(page)
+        with process().mutex:
+            # A concurrent caller may have got the same page first.
+            if self._query is query:
+                self._values, self._query, self._after = deque(page.values), following, page.next
 
 
 def page_of_keys(answer: Any) -> Page[str]:
@@ -117,23 +154,3 @@ def _in_order(value: Any) -> list[Any]:
 def page_of_parts(answer: Any) -> Page[Part]:
     parts = list(map(decode_part, answer["parts"]["parts"]))
     return Page(parts, len(parts), answer["parts"]["next"])
-
-
-async def _read(
-    current_session: Callable[[], Session],
-    ask: Callable[[Any], Awaitable[Any]],
-    query: PagedQuery,
-    decode: Callable[[Any], Page[T]],
-    on_end: Callable[[Page[T]], None],
-) -> AsyncGenerator[T, None]:
-    session = current_session()
-    while True:
-        page = decode(await ask(query.to_query()))
-        for value in page.values:
-            yield value
-
-        if not (following := query.next_page(page)):
-            on_end(page)
-            return
-        session.check()
-        query = following

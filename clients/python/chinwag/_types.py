@@ -40,6 +40,8 @@ class Change(TypedDict, total=False):
     set_field: _FieldValue
     delete_field: _Field
     push: _NewItem
+    #: Inserts between the places `after` and `before`, which must be adjacent. So `after` is `None` only if
+    #: `before` is the first element, and `before` is `None` only if `after` is the last one.
     push_between: _Between
     pull: _Place
 

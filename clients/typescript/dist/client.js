@@ -4,7 +4,7 @@ import { Cluster } from "./cluster.js";
 import { ChinwagError, DeclinedError } from "./errors.js";
 import { toJson } from "./json.js";
 import { Lease } from "./lock.js";
-import { changesOfPage, checkPageOptions, pageOfElements, pageOfEntries, pageOfItems, pageOfKeys, pageOfParts, readPages, toQuery, } from "./pages.js";
+import { changesOfPage, checkPageOptions, PageReader, pageOfElements, pageOfEntries, pageOfItems, pageOfKeys, pageOfParts, toQuery, } from "./pages.js";
 import { nullIfDeclined } from "./problems.js";
 import { askReplicas, sendQuery } from "./query.js";
 import { Session } from "./session.js";
@@ -340,7 +340,7 @@ export class Client {
     }
     #pages(kind, selection, { fresh = false, ...bounds }, decode) {
         const ask = async (query) => decode(await this.#ask(query, { fresh }));
-        return readPages(() => this.#session, { kind, selection, ...bounds }, ask);
+        return new PageReader(() => this.#session, { kind, selection, ...bounds }, ask);
     }
     /** Returns the set and the map of a key that have this name, each with nothing else in it. */
     async #element(key, name, options) {

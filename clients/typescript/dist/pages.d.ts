@@ -32,8 +32,23 @@ type ElementsAnswer = {
 /** Validates and returns the options of a read in pages. */
 export declare function checkPageOptions(options: PageOptions): PageOptions;
 export declare function toQuery({ kind, selection, limit, after, backward }: PagedQuery): object;
-/** Yields the values of one page after the other, up to the end or the limit. */
-export declare function readPages<T>(currentSession: () => Session, first: PagedQuery, ask: (query: object) => Promise<Page<T>>): Pages<T>;
+/**
+ * Yields the values of one page after the other, up to the end or the limit.
+ *
+ * This is no generator, because an error in it or in the body of a loop would finish one, and the rest would
+ * look like the end.
+ */
+export declare class PageReader<T> implements Pages<T> {
+    #private;
+    constructor(currentSession: () => Session, first: PagedQuery, ask: (query: object) => Promise<Page<T>>);
+    get after(): string | null;
+    next(): Promise<IteratorResult<T, void>>;
+    /** Ends a loop, but not the read, which holds no connection. */
+    return(): Promise<IteratorResult<T, void>>;
+    throw(error: unknown): Promise<IteratorResult<T, void>>;
+    [Symbol.asyncIterator](): this;
+    [Symbol.asyncDispose](): Promise<void>;
+}
 /** Yields the page of each notification that differs from the one before. */
 export declare function changesOfPage(messages: AsyncIterable<Notification | Contact>): AsyncGenerator<ElementsEvent, void>;
 export declare function pageOfKeys({ answer, next }: QueryResult<{

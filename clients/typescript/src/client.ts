@@ -10,12 +10,12 @@ import {
   checkPageOptions,
   type Page,
   type PagedQuery,
+  PageReader,
   pageOfElements,
   pageOfEntries,
   pageOfItems,
   pageOfKeys,
   pageOfParts,
-  readPages,
   toQuery,
 } from "./pages.js";
 import { hasCode, nullIfDeclined } from "./problems.js";
@@ -481,7 +481,7 @@ export class Client {
     decode: (result: QueryResult<Answer>) => Page<T>,
   ): Pages<T> {
     const ask = async (query: object) => decode(await this.#ask<Answer>(query, { fresh }));
-    return readPages(() => this.#session, { kind, selection, ...bounds }, ask);
+    return new PageReader(() => this.#session, { kind, selection, ...bounds }, ask);
   }
 
   /** Returns the set and the map of a key that have this name, each with nothing else in it. */

@@ -6,6 +6,9 @@ import type { Session } from "./session.js";
 import { decodeItem, decodePart, decodeValue, type RawItem, type RawPart, type RawValue } from "./store.js";
 import type { Contact, ElementsEvent, Item, Notification, PageOptions, Pages, Part, Value } from "./types.js";
 
+/** The greatest `limit` that a server takes. No page is that long, so a greater one means the same. */
+const PAGE_LIMIT_MAX = 2 ** 32 - 1;
+
 /** A query of the store whose answer can continue on further pages. */
 export interface PagedQuery {
   kind: "keys" | "scan" | "elements" | "parts";
@@ -32,38 +35,88 @@ export function checkPageOptions(options: PageOptions): PageOptions {
 }
 
 export function toQuery({ kind, selection, limit, after = null, backward }: PagedQuery): object {
-  const query = { [kind]: { ...selection, after, ...(limit === undefined ? {} : { limit }) } };
+  const query = {
+    [kind]: {
+      ...selection,
+      after,
+      ...(limit === undefined ? {} : { limit: Math.min(limit, PAGE_LIMIT_MAX) }),
+    },
+  };
   return backward ? { backward: query } : query;
 }
 
-/** Yields the values of one page after the other, up to the end or the limit. */
-export function readPages<T>(
-  currentSession: () => Session,
-  first: PagedQuery,
-  ask: (query: object) => Promise<Page<T>>,
-): Pages<T> {
-  let end: unknown;
+/**
+ * Yields the values of one page after the other, up to the end or the limit.
+ *
+ * This is no generator, because an error in it or in the body of a loop would finish one, and the rest would
+ * look like the end.
+ */
+export class PageReader<T> implements Pages<T> {
+  readonly #currentSession: () => Session;
+  readonly #ask: (query: object) => Promise<Page<T>>;
+  /** The query for the next page. */
+  readonly #query: PagedQuery;
+  /** The session of the first request. Its successor could continue in older data. */
+  #session: Session | undefined;
+  /** The request that concurrent calls of `next` share. */
+  #pending: Promise<void> | undefined;
+  #values: Iterator<T> = [].values();
+  #hasLastPage = false;
+  #hasEnded = false;
 
-  async function* values(): AsyncGenerator<T, void> {
-    const session = currentSession();
-    const query = { ...first };
-
-    do {
-      session.throwIfLost();
-      const page = await ask(toQuery(query));
-      yield* page.values;
-
-      query.after = page.next;
-      if (query.limit !== undefined) query.limit -= page.count;
-    } while (query.after !== null && query.limit !== 0);
-    end = query.after;
+  constructor(currentSession: () => Session, first: PagedQuery, ask: (query: object) => Promise<Page<T>>) {
+    this.#currentSession = currentSession;
+    this.#query = { ...first };
+    this.#ask = ask;
   }
 
-  function after(): unknown {
-    if (end === undefined) throw new Error("after is known only when the loop has ended: end it with limit");
-    return end;
+  get after(): string | null {
+    if (!this.#hasEnded) throw new Error("after is known only when the loop has ended: end it with limit");
+    return this.#query.after as string | null;
   }
-  return Object.defineProperty(values(), "after", { get: after }) as Pages<T>;
+
+  async next(): Promise<IteratorResult<T, void>> {
+    while (true) {
+      const result = this.#values.next();
+      if (!result.done) return result;
+      if (this.#hasLastPage) break;
+
+      this.#pending ??= this.#read().finally(() => {
+        this.#pending = undefined;
+      });
+      await this.#pending;
+    }
+
+    this.#hasEnded = true;
+    return { done: true, value: undefined };
+  }
+
+  /** Ends a loop, but not the read, which holds no connection. */
+  async return(): Promise<IteratorResult<T, void>> {
+    return { done: true, value: undefined };
+  }
+
+  async throw(error: unknown): Promise<IteratorResult<T, void>> {
+    throw error;
+  }
+
+  [Symbol.asyncIterator](): this {
+    return this;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {}
+
+  async #read(): Promise<void> {
+    const query = this.#query;
+    this.#session ??= this.#currentSession();
+    this.#session.throwIfLost();
+    const page = await this.#ask(toQuery(query));
+
+    this.#values = page.values.values();
+    query.after = page.next;
+    if (query.limit !== undefined) query.limit -= page.count;
+    this.#hasLastPage = query.after === null || query.limit === 0;
+  }
 }
 
 /** Yields the page of each notification that differs from the one before. */

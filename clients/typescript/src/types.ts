@@ -46,7 +46,10 @@ export type Entry = Omit<Item, "version"> & { version: string | null; context: s
  */
 export type Part = { key: string; value: Value; ttlMs: number | null; expiresMs: number | null };
 
-/** An iterator that asks for one page after the other. Each page can come from a later state. */
+/**
+ * An iterator that asks for one page after the other. Each page can come from a later state. It ends only
+ * with the data or at the limit: after an error or a `break`, another loop continues where that one stopped.
+ */
 export type Pages<T> = AsyncGenerator<T, void> & {
   /**
    * The option `after` with which another call continues where `limit` has ended this one, or null if nothing
@@ -74,6 +77,10 @@ export type Change =
   | { delete_field: { key: string; field: string } }
   | { push: { key: string; value: string; ttl_ms?: number } }
   | {
+      /**
+       * Inserts between the places `after` and `before`, which must be adjacent. So `after` is null only if
+       * `before` is the first element, and `before` is null only if `after` is the last one.
+       */
       push_between: {
         key: string;
         value: string;
@@ -201,5 +208,8 @@ export type Notification = {
   cursor: string;
 };
 
-/** A stream of events. It runs while it is read, until `close` or the end of a loop over it. */
+/**
+ * A stream of events. It runs while it is read, until `close`, `return`, `throw`, its disposal, or the end of
+ * a loop over it. After an error, each further read throws that error again.
+ */
 export type Events<T> = AsyncGenerator<T, void> & { close(): void };
