@@ -10,8 +10,10 @@ from contextvars import ContextVar
 from typing import Any, TypeVar
 from weakref import WeakSet
 
+from ._clock import monotonic
 from ._process import process
-from ._transport import IDLE_TIME, Flag, Limit, Request, Response, Transport
+from ._sockets import sockets
+from ._transport import IDLE_TIME, Flag, Limit, Request, Response, Timer, Transport, finish
 
 try:
     import aiohttp
@@ -21,6 +23,9 @@ except ModuleNotFoundError as missing:
     raise ModuleNotFoundError(message, name=missing.name) from missing
 
 T = TypeVar("T")
+
+#: An event loop whose clock differs from the real one by more seconds than this has a faked clock.
+_CLOCK_SKEW_MAX = 10.0
 
 #: The request that the current task sends.
 _sending: ContextVar[Request] = ContextVar("sending")
@@ -52,7 +57,7 @@ class Aiohttp(Transport):
         def wake() -> None:
             self.call_soon(event.set)
 
-        timer = self._loop.call_later(timeout, event.set)
+        timer = self.call_later(timeout, event.set)
         flag.wakers.append(wake)
         try:
             if not flag.is_set:
@@ -60,6 +65,14 @@ class Aiohttp(Transport):
         finally:
             flag.wakers.remove(wake)
             timer.cancel()
+
+    def call_later(self, seconds: float, call: Callable[[], object]) -> Timer:
+        """Schedules a call after some real time."""
+        # freezegun also stops the clock of asyncio's own loops, whose timers then never fire.
+        loop = self._loop
+        if isinstance(loop, asyncio.BaseEventLoop) and abs(loop.time() - monotonic()) > _CLOCK_SKEW_MAX:
+            return _ThreadTimer(self, seconds, call)
+        return loop.call_later(seconds, call)
 
     def call_soon(self, call: Callable[[], object]) -> None:
         """Schedules a call from any thread, unless the loop is closed or was inherited through a fork."""
@@ -70,17 +83,17 @@ class Aiohttp(Transport):
     async def within(self, limit: Limit, call: Callable[[], Awaitable[T]]) -> T:
         """Awaits a call of aiohttp for as long as the limit allows."""
         reason: Exception | None = None
-        timer: asyncio.TimerHandle
+        timer: Timer
 
         def check() -> None:
             nonlocal timer, reason
             try:
-                timer = self._loop.call_later(limit.next_wait(), check)
+                timer = self.call_later(limit.next_wait(), check)
             except Exception as error:
                 reason = error
                 timeout.reschedule(0)
 
-        timer = self._loop.call_later(limit.next_wait(), check)
+        timer = self.call_later(limit.next_wait(), check)
         try:
             async with asyncio.timeout(None) as timeout:
                 return await call()
@@ -127,6 +140,26 @@ class Aiohttp(Transport):
             if self.process is process():
                 _transports.pop(self._loop, None)
                 await self.http.close()
+
+
+class _ThreadTimer:
+    """Makes a call in an event loop after some real time, for which it waits in a thread."""
+
+    def __init__(self, transport: Aiohttp, seconds: float, call: Callable[[], object]) -> None:
+        self._is_cancelled = Flag()
+        self._call = call
+        transport.process.start_thread(lambda: self._wait(transport, seconds))
+
+    def cancel(self) -> None:
+        self._is_cancelled.set()
+
+    def _wait(self, transport: Aiohttp, seconds: float) -> None:
+        finish(sockets().wait(self._is_cancelled, seconds))
+        transport.call_soon(self._fire)
+
+    def _fire(self) -> None:
+        if not self._is_cancelled.is_set:
+            self._call()
 
 
 #: The transport of each event loop. A forked child keeps the entries of its parent, because closing them

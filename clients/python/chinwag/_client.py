@@ -4,9 +4,9 @@ import copy
 import os
 import random
 from collections.abc import Callable, Iterable, Sequence
-from time import monotonic
 from typing import Any, Self, TypeVar
 
+from ._clock import monotonic
 from ._errors import Declined, Error
 from ._lock import AsyncLock
 from ._pages import (

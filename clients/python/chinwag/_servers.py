@@ -22,10 +22,10 @@ import uuid
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
-from time import monotonic
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
+from ._clock import monotonic
 from ._errors import BUSY, LOCAL, Error, NotSent, incomplete
 from ._process import process
 from ._sockets import sockets
@@ -58,6 +58,9 @@ _RECHECK_PAUSE_MAX = 60.0
 
 #: A query of the store that reads nothing, but needs everything that the session has seen.
 EMPTY_QUERY = b'{"read":[]}'
+
+#: The first bytes with which a server of TLS refuses plain HTTP, as the errors of both transports quote them.
+_TLS_ALERT = re.compile(r"\\+x15\\+x03")
 
 #: The greatest number in an idempotency key.
 _KEY_NUMBER_MAX = 2**30 - 1
@@ -223,6 +226,8 @@ class Server:
             return Error("timeout", f"{self.url} has not completed the request in time: {causes}", 0, is_sent)
         if isinstance(problem, TimeoutError) and problem.errno is None:
             return problem  # It comes from a signal handler of the caller, and not from the system.
+        if is_sent and not self._origin.tls and _TLS_ALERT.search(str(problem)):
+            return Error("no_answer", f"{self.url} answers with TLS: use https in its URL", 0, True)
         if is_sent:
             return incomplete(self.url, problem)
 

@@ -19,9 +19,9 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from time import monotonic
 from typing import Any
 
+from ._clock import monotonic
 from ._process import active_gevent, process
 from ._transport import IDLE_TIME, Flag, Limit, Origin, Request, Response, SharedJob, Transport
 

@@ -11,9 +11,9 @@ from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Hashable, Mapping
 from dataclasses import dataclass
-from time import monotonic
 from typing import Any, Generic, NamedTuple, Protocol, TypeVar
 
+from ._clock import monotonic
 from ._process import process
 
 T = TypeVar("T")
@@ -102,6 +102,11 @@ class Stream(Protocol):
 
     def close(self) -> None:
         """Closes the connection. Any thread can call this, but not during `read`."""
+
+
+class Timer(Protocol):
+    def cancel(self) -> None:
+        """Prevents the call that was scheduled, unless it was made."""
 
 
 class Response:

@@ -1,5 +1,5 @@
 import type { Socket } from "node:net";
-import type { Scope } from "./time.js";
+import { type Scope } from "./time.js";
 /** Begins to connect to an IP address. Calls `done` later, after a failure or a complete handshake. */
 export type Connect = (address: string, done: (error: Error | null) => void) => Socket;
 /** Returns a socket that is ready for requests. Rejects if all addresses fail, or if the scope closes first. */

@@ -2,6 +2,7 @@
 //
 // Node.js can try several addresses too, but it aborts each attempt when it begins the next, after 250 or 500 ms.
 // So it never reaches a more distant server whose last address is unreachable.
+import { startTimer } from "./time.js";
 /** The head start of an address before the next one is tried beside it, as RFC 8305 recommends. */
 const NEXT_ADDRESS_DELAY_MS = 250;
 /** Returns a socket that is ready for requests. Rejects if all addresses fail, or if the scope closes first. */
@@ -11,7 +12,7 @@ export function connectToAny(hostname, connect, scope) {
         let untried = [];
         let timer;
         function abandonAllBut(winner) {
-            clearTimeout(timer);
+            timer?.cancel();
             untried = [];
             for (const socket of pending) {
                 if (socket === winner)
@@ -21,7 +22,7 @@ export function connectToAny(hostname, connect, scope) {
             }
         }
         function tryNext() {
-            clearTimeout(timer);
+            timer?.cancel();
             const address = untried.shift();
             if (!address)
                 return;
@@ -38,7 +39,7 @@ export function connectToAny(hostname, connect, scope) {
             // The race ends before the TLS handshake, so that a server does only one for each connection.
             socket.once("connect", () => abandonAllBut(socket));
             if (untried.length)
-                timer = setTimeout(tryNext, NEXT_ADDRESS_DELAY_MS);
+                timer = startTimer(NEXT_ADDRESS_DELAY_MS, tryNext);
         }
         scope.onClose(() => {
             abandonAllBut();

@@ -7,6 +7,8 @@ import { now, Scope } from "./time.js";
 import { isSuccess, NotSentError, StaleConnectionError, } from "./transport.js";
 /** A running server gets this time for a consensus round, even if its share of the timeout is less. */
 export const CONSENSUS_TIMEOUT_MS = 2_000;
+/** The first bytes with which a server of TLS refuses plain HTTP. */
+const TLS_ALERT = "\x15\x03";
 export class Attempt {
     session;
     server;
@@ -132,7 +134,11 @@ export class Attempt {
         if (this.scope.isClosed)
             return this.timeoutError();
         const cause = error.cause ?? error;
-        const { message, code = "" } = cause;
+        const { message, code = "", data } = cause;
+        // undici's parser quotes the bytes that are no HTTP.
+        if (typeof data === "string" && data.startsWith(TLS_ALERT)) {
+            return this.#error("no_answer", "answers with TLS: use https in its URL");
+        }
         const remedy = /CERT|UNABLE_TO_VERIFY/.test(code)
             ? "for a private CA, name its file in the environment variable NODE_EXTRA_CA_CERTS"
             : "check the URL, that the server runs, and for a web page that the server allows its origin";

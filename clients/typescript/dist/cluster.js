@@ -1,7 +1,7 @@
 // The state that all sessions of a client share: its servers, their health, and the idempotency keys.
 import { IdempotencyKeys } from "./idempotency.js";
 import { CHECK_TIMEOUT_MS, Server, STALL_TIMEOUT_MS } from "./server.js";
-import { now } from "./time.js";
+import { now, startTimer } from "./time.js";
 import { Timelines } from "./timelines.js";
 /** A timer can fire a little early. */
 const TIMER_SLACK_MS = 5;
@@ -80,10 +80,10 @@ export class Cluster {
         const pingIfQuiet = () => {
             const remainingMs = Math.max(since, server.heardAt) + stallTimeoutMs - now();
             if (remainingMs > 0 && !server.isSilent) {
-                timer = setTimeout(pingIfQuiet, remainingMs);
+                timer = startTimer(remainingMs, pingIfQuiet);
                 return;
             }
-            timer = setTimeout(closeIfSilent, (server.isSilent ? STALL_TIMEOUT_MS : stallTimeoutMs) + TIMER_SLACK_MS);
+            timer = startTimer((server.isSilent ? STALL_TIMEOUT_MS : stallTimeoutMs) + TIMER_SLACK_MS, closeIfSilent);
             since = now();
             void server.ping();
         };
@@ -103,7 +103,7 @@ export class Cluster {
         };
         const stop = () => {
             isStopped = true;
-            clearTimeout(timer);
+            timer?.cancel();
         };
         pingIfQuiet();
         scope.onClose(stop);
@@ -129,12 +129,12 @@ export class Cluster {
                 scope.close();
             }
             else {
-                timer = setTimeout(closeIfLagging, CHECK_TIMEOUT_MS);
+                timer = startTimer(CHECK_TIMEOUT_MS, closeIfLagging);
             }
         };
         // The timer is later than that of the ping, so that a silent server is not mistaken for a lagging one.
-        let timer = setTimeout(closeIfLagging, stallTimeoutMs + TIMER_SLACK_MS);
-        scope.onClose(() => clearTimeout(timer));
+        let timer = startTimer(stallTimeoutMs + TIMER_SLACK_MS, closeIfLagging);
+        scope.onClose(() => timer.cancel());
     }
     #others(server) {
         return this.servers.filter((other) => other !== server);

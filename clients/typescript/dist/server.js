@@ -6,7 +6,7 @@
 // the load. It is slow if it says so, because its disk is much slower than those of its peers. Calls then
 // begin at an alternative: a server that has shown that it gets the updates of the slow one.
 import { Pool } from "./pool.js";
-import { now, Scope } from "./time.js";
+import { now, Scope, startTimer } from "./time.js";
 import { isSuccess } from "./transport.js";
 import { FetchTransport } from "./transport-fetch.js";
 import { NodeTransport } from "./transport-node.js";
@@ -257,13 +257,16 @@ export class Server {
     /** Sends a request that should not keep a finished program running. Returns nothing after a failure. */
     async #sendInBackground(request, timeoutMs) {
         const scope = new Scope().closeAfter(timeoutMs);
-        const idleCheck = setInterval(() => {
+        const closeIfIdle = () => {
             // Only a ping may have the time to find that a distant server is no longer down.
             if (!this.#isClientBusy() && !this.#isDown)
                 scope.close();
-        }, 2 * STALL_TIMEOUT_MS);
+            else
+                idleCheck = startTimer(2 * STALL_TIMEOUT_MS, closeIfIdle);
+        };
+        let idleCheck = startTimer(2 * STALL_TIMEOUT_MS, closeIfIdle);
         const response = await this.send(request, scope).catch(() => undefined);
-        clearInterval(idleCheck);
+        idleCheck.cancel();
         scope.close();
         return response;
     }

@@ -1,4 +1,6 @@
-export type Timer = ReturnType<typeof setTimeout>;
+export interface Timer {
+    cancel(): void;
+}
 /**
  * The lifetime of some work. It ends by a timeout, by a signal, or when the work is done, and then frees
  * whatever the work holds. Each request has one, because an `AbortController` costs far more in Node.js.
@@ -19,6 +21,10 @@ export declare class Scope {
 }
 /** Reads the monotonic clock. */
 export declare function now(): number;
+/** Calls `onTimeout` once after a time. */
+export declare function startTimer(ms: number, onTimeout: () => void): Timer;
+/** Returns whether a test has replaced Node's `setImmediate` by one that may never call back. */
+export declare function isImmediateFaked(): boolean;
 /** Waits for a time, and rejects if the signal aborts before. */
 export declare function sleep(ms: number, signal?: AbortSignal): Promise<void>;
 /** Waits for a promise, but returns `undefined` after a time or when the signal aborts. */

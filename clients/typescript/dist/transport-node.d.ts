@@ -1,4 +1,4 @@
-import type { Scope } from "./time.js";
+import { type Scope } from "./time.js";
 import { type HttpRequest, type HttpResponse, type Transport } from "./transport.js";
 export declare class NodeTransport implements Transport {
     #private;

@@ -1,7 +1,9 @@
 // The transport for Node.js, where undici's own interface needs far less processor time than `fetch`.
 //
-// This module imports only types, so that browsers can load it too, and their bundles contain no undici.
+// This module imports only types from Node.js, so that browsers can load it too, and their bundles contain
+// no undici.
 import { connectToAny } from "./addresses.js";
+import { isImmediateFaked } from "./time.js";
 import { isSuccess, NotSentError, StaleConnectionError, } from "./transport.js";
 /** An idle connection closes after this time, before most servers, proxies and NATs would drop it. */
 const IDLE_TIMEOUT_MS = 4_000;
@@ -118,10 +120,11 @@ class Origin {
         this.#connector = library.buildConnector({ timeout: 0, allowH2: false });
     }
     takeIdle() {
-        return this.#idle.pop();
+        // undici waits for `setImmediate` before it uses a connection again.
+        return isImmediateFaked() ? undefined : this.#idle.pop();
     }
     giveBack(connection) {
-        if (this.#idle.length < IDLE_CONNECTIONS_MAX)
+        if (this.#idle.length < IDLE_CONNECTIONS_MAX && !isImmediateFaked())
             this.#idle.push(connection);
         else
             void connection.client.close();
@@ -143,7 +146,8 @@ class Origin {
     }
     #wrap(socket) {
         const connect = (_, done) => {
-            queueMicrotask(() => {
+            // A test can fake `queueMicrotask`, but not a promise.
+            void Promise.resolve().then(() => {
                 if (socket.destroyed)
                     done(new Error("the connection has ended"), null);
                 else

@@ -5,7 +5,7 @@
 
 import type { LookupAddress } from "node:dns";
 import type { Socket } from "node:net";
-import type { Scope } from "./time.js";
+import { type Scope, startTimer, type Timer } from "./time.js";
 
 /** The head start of an address before the next one is tried beside it, as RFC 8305 recommends. */
 const NEXT_ADDRESS_DELAY_MS = 250;
@@ -18,10 +18,10 @@ export function connectToAny(hostname: string, connect: Connect, scope: Scope): 
   return new Promise((resolve, reject) => {
     const pending = new Set<Socket>();
     let untried: string[] = [];
-    let timer: ReturnType<typeof setTimeout> | undefined;
+    let timer: Timer | undefined;
 
     function abandonAllBut(winner?: Socket) {
-      clearTimeout(timer);
+      timer?.cancel();
       untried = [];
       for (const socket of pending) {
         if (socket === winner) continue;
@@ -31,7 +31,7 @@ export function connectToAny(hostname: string, connect: Connect, scope: Scope): 
     }
 
     function tryNext() {
-      clearTimeout(timer);
+      timer?.cancel();
       const address = untried.shift();
       if (!address) return;
 
@@ -45,7 +45,7 @@ export function connectToAny(hostname: string, connect: Connect, scope: Scope): 
       pending.add(socket);
       // The race ends before the TLS handshake, so that a server does only one for each connection.
       socket.once("connect", () => abandonAllBut(socket));
-      if (untried.length) timer = setTimeout(tryNext, NEXT_ADDRESS_DELAY_MS);
+      if (untried.length) timer = startTimer(NEXT_ADDRESS_DELAY_MS, tryNext);
     }
 
     scope.onClose(() => {

@@ -20,6 +20,9 @@ import {
 /** A running server gets this time for a consensus round, even if its share of the timeout is less. */
 export const CONSENSUS_TIMEOUT_MS = 2_000;
 
+/** The first bytes with which a server of TLS refuses plain HTTP. */
+const TLS_ALERT = "\x15\x03";
+
 /** The response of a server. It has an `error` unless its status is a success. */
 export interface Reply {
   response: HttpResponse;
@@ -172,7 +175,12 @@ export class Attempt {
     if (this.scope.isClosed) return this.timeoutError();
 
     const cause = (error as Error).cause ?? error;
-    const { message, code = "" } = cause as Error & { code?: string };
+    const { message, code = "", data } = cause as Error & { code?: string; data?: unknown };
+    // undici's parser quotes the bytes that are no HTTP.
+    if (typeof data === "string" && data.startsWith(TLS_ALERT)) {
+      return this.#error("no_answer", "answers with TLS: use https in its URL");
+    }
+
     const remedy = /CERT|UNABLE_TO_VERIFY/.test(code)
       ? "for a private CA, name its file in the environment variable NODE_EXTRA_CA_CERTS"
       : "check the URL, that the server runs, and for a web page that the server allows its origin";

@@ -2,7 +2,7 @@
 
 import { IdempotencyKeys } from "./idempotency.js";
 import { CHECK_TIMEOUT_MS, type Probe, Server, STALL_TIMEOUT_MS } from "./server.js";
-import { now, type Scope, type Timer } from "./time.js";
+import { now, type Scope, startTimer, type Timer } from "./time.js";
 import { Timelines } from "./timelines.js";
 
 /** A timer can fire a little early. */
@@ -90,13 +90,13 @@ export class Cluster {
     const pingIfQuiet = () => {
       const remainingMs = Math.max(since, server.heardAt) + stallTimeoutMs - now();
       if (remainingMs > 0 && !server.isSilent) {
-        timer = setTimeout(pingIfQuiet, remainingMs);
+        timer = startTimer(remainingMs, pingIfQuiet);
         return;
       }
 
-      timer = setTimeout(
-        closeIfSilent,
+      timer = startTimer(
         (server.isSilent ? STALL_TIMEOUT_MS : stallTimeoutMs) + TIMER_SLACK_MS,
+        closeIfSilent,
       );
       since = now();
       void server.ping();
@@ -118,7 +118,7 @@ export class Cluster {
 
     const stop = () => {
       isStopped = true;
-      clearTimeout(timer);
+      timer?.cancel();
     };
 
     pingIfQuiet();
@@ -145,13 +145,13 @@ export class Cluster {
         server.clearQueues();
         scope.close();
       } else {
-        timer = setTimeout(closeIfLagging, CHECK_TIMEOUT_MS);
+        timer = startTimer(CHECK_TIMEOUT_MS, closeIfLagging);
       }
     };
 
     // The timer is later than that of the ping, so that a silent server is not mistaken for a lagging one.
-    let timer = setTimeout(closeIfLagging, stallTimeoutMs + TIMER_SLACK_MS);
-    scope.onClose(() => clearTimeout(timer));
+    let timer = startTimer(stallTimeoutMs + TIMER_SLACK_MS, closeIfLagging);
+    scope.onClose(() => timer.cancel());
   }
 
   #others(server: Server): Server[] {

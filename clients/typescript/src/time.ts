@@ -1,9 +1,28 @@
 // The clock, timeouts and cancellation.
+//
+// A test can fake `performance.now` and `setTimeout`, before or after the import. It may let time pass faster
+// in this way, but it never turns the clock back. In Node.js, it does not stop the clock or the timers
+// either, because a lease would expire unnoticed, and a timer would get lost at the end of the test.
 
 /** The longest delay that `setTimeout` accepts. */
 const DELAY_MS_MAX = 2 ** 31 - 1;
 
-export type Timer = ReturnType<typeof setTimeout>;
+/** If `performance.now` is further ahead of the real clock than this, a test has set it. */
+const CLOCK_SKEW_MS_MAX = 1_000;
+
+/** Other runtimes have a `process` too, but they only emulate its clock and its timers. */
+const isNode = globalThis.navigator?.userAgent?.startsWith("Node.js") ?? false;
+
+/** How far `performance.now` was ahead of the real clock at the last reading, and the sum of its gains. */
+let leadMs = 0;
+let gainedMs = 0;
+
+/** The `setImmediate` that was last examined, and the result. */
+let immediate: { start: unknown; isFaked: boolean } | undefined;
+
+export interface Timer {
+  cancel(): void;
+}
 
 /**
  * The lifetime of some work. It ends by a timeout, by a signal, or when the work is done, and then frees
@@ -37,10 +56,8 @@ export class Scope {
       else this.close();
     };
 
-    clearTimeout(this.#timer);
-    if (ms < Infinity && !this.#isClosed) {
-      this.#timer = setTimeout(onTimeout, Math.min(Math.max(Math.ceil(ms), 0), DELAY_MS_MAX));
-    }
+    this.#timer?.cancel();
+    if (ms < Infinity && !this.#isClosed) this.#timer = startTimer(ms, onTimeout);
     return this;
   }
 
@@ -58,14 +75,56 @@ export class Scope {
     if (this.#isClosed) return;
 
     this.#isClosed = true;
-    clearTimeout(this.#timer);
+    this.#timer?.cancel();
     for (const cleanup of this.#cleanups) cleanup();
   };
 }
 
 /** Reads the monotonic clock. */
 export function now(): number {
-  return performance.now();
+  const shownMs = performance.now();
+  // No tool fakes `uptime`. Without it, the whole reading counts as a lead, so that only its gains count.
+  const realMs = isNode ? 1000 * globalThis.process.uptime() : 0;
+
+  const newLeadMs = isNode && shownMs < realMs + CLOCK_SKEW_MS_MAX ? 0 : shownMs - realMs;
+  gainedMs += Math.max(newLeadMs - leadMs, 0);
+  leadMs = newLeadMs;
+  return realMs + gainedMs;
+}
+
+/** Calls `onTimeout` once after a time. */
+export function startTimer(ms: number, onTimeout: () => void): Timer {
+  const delayMs = Math.min(Math.max(Math.ceil(ms), 0), DELAY_MS_MAX);
+  // Only the function that belongs to this `setTimeout` knows the timer.
+  const clear = clearTimeout;
+  let backup: Timer | undefined;
+
+  const cancel = () => {
+    clear(timer);
+    backup?.cancel();
+  };
+  const fire = () => {
+    cancel();
+    onTimeout();
+  };
+
+  const timer = setTimeout(fire, delayMs);
+  // The fakes imitate only the public members of a timer.
+  if (isNode && !Object.hasOwn(timer, "_idleTimeout")) backup = startRealTimer(delayMs, fire);
+  return { cancel };
+}
+
+/** Returns whether a test has replaced Node's `setImmediate` by one that may never call back. */
+export function isImmediateFaked(): boolean {
+  // Jest's imitation of a browser removes the function.
+  if (typeof setImmediate !== "function") return true;
+
+  if (immediate?.start !== setImmediate) {
+    const sample = setImmediate(() => {});
+    immediate = { start: setImmediate, isFaked: !Object.hasOwn(sample, "_onImmediate") };
+    clearImmediate(sample);
+  }
+  return immediate.isFaked;
 }
 
 /** Waits for a time, and rejects if the signal aborts before. */
@@ -78,4 +137,25 @@ export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 export function within<T>(ms: number, promise: Promise<T>, signal?: AbortSignal): Promise<T | undefined> {
   const scope = new Scope(signal).closeAfter(ms);
   return Promise.race([promise, scope.closed().then(() => undefined)]).finally(scope.close);
+}
+
+/** Starts a timer that no tool fakes. It costs more than `setTimeout`. */
+function startRealTimer(ms: number, onTimeout: () => void): Timer {
+  const cell = new Int32Array(new SharedArrayBuffer(Int32Array.BYTES_PER_ELEMENT));
+  let isCancelled = false;
+
+  // Unlike a timer, the wait does not keep the program running, but an open port does.
+  const { port1 } = new (globalThis.process.getBuiltinModule("worker_threads").MessageChannel)();
+  port1.ref();
+
+  void Promise.resolve(Atomics.waitAsync(cell, 0, 0, Math.max(ms, 1)).value).then(() => {
+    port1.close();
+    if (!isCancelled) onTimeout();
+  });
+
+  const cancel = () => {
+    isCancelled = true;
+    Atomics.notify(cell, 0);
+  };
+  return { cancel };
 }

@@ -1,12 +1,13 @@
 // The transport for Node.js, where undici's own interface needs far less processor time than `fetch`.
 //
-// This module imports only types, so that browsers can load it too, and their bundles contain no undici.
+// This module imports only types from Node.js, so that browsers can load it too, and their bundles contain
+// no undici.
 
 import type { Socket } from "node:net";
 import type { Readable } from "node:stream";
 import type * as Undici from "undici";
 import { type Connect, connectToAny } from "./addresses.js";
-import type { Scope } from "./time.js";
+import { isImmediateFaked, type Scope } from "./time.js";
 import {
   type HttpRequest,
   type HttpResponse,
@@ -152,11 +153,12 @@ class Origin {
   }
 
   takeIdle(): Connection | undefined {
-    return this.#idle.pop();
+    // undici waits for `setImmediate` before it uses a connection again.
+    return isImmediateFaked() ? undefined : this.#idle.pop();
   }
 
   giveBack(connection: Connection): void {
-    if (this.#idle.length < IDLE_CONNECTIONS_MAX) this.#idle.push(connection);
+    if (this.#idle.length < IDLE_CONNECTIONS_MAX && !isImmediateFaked()) this.#idle.push(connection);
     else void connection.client.close();
   }
 
@@ -183,7 +185,8 @@ class Origin {
 
   #wrap(socket: Socket): Connection {
     const connect: Undici.buildConnector.connector = (_, done) => {
-      queueMicrotask(() => {
+      // A test can fake `queueMicrotask`, but not a promise.
+      void Promise.resolve().then(() => {
         if (socket.destroyed) done(new Error("the connection has ended"), null);
         else done(null, socket);
       });
