@@ -1157,6 +1157,24 @@ async def lease_outlasts_a_cut_of_its_first_server(site, key):
     await lock.release()
 
 
+@http_scenario
+async def lease_outlasts_renewals_that_are_slow_at_all_servers(site, key):
+    """A renewal has 6 s. It takes longer than a server's share of that."""
+    holder = await site.client(0, 1, 2)
+    lock = await holder.lock(key, ttl=9)
+    for door in holder.doors:
+        door.before_update = lambda _: asyncio.sleep(3)
+
+    await (await site.client(1)).put(key + "timer", "runs", ttl=10)
+    await has(site, 1, key + "timer", "runs")
+    await has(site, 1, key + "timer")
+
+    assert not await lock.lost()
+    for door in holder.doors:
+        door.before_update = None
+    await lock.release()
+
+
 # ---- watches ----
 
 
@@ -1254,6 +1272,146 @@ async def watch_leaves_a_server_that_is_cut_off(site, key):
     await client.put(key, "after")
 
     await reach(watch, {key: ["after"]})
+
+
+@http_scenario
+async def watch_is_connected_only_when_a_server_serves_it(site, key):
+    """The key does not change, so the last connection gets no message."""
+    client = await site.client(0)
+    door, watch = client.doors[0], await client.watch(key=key)
+    await watch.next()
+
+    door.responses["watch"] = refusals = [(200, ""), (200, "event: isolated\ndata: {}\n\n")]
+    await door.become("dead")
+    await door.become("open")
+    kinds = [(await watch.notification())["kind"] for _ in range(2)]
+
+    assert (kinds, refusals) == (["disconnected", "connected"], [])
+
+
+# ---- a watch and its session ----
+
+
+async def watch_flag(site, client, flag):
+    """Returns a watch of a key that is `on`, whose events are read in the background."""
+    await (await site.client(2)).put(flag, "on")
+    watch = await client.watch(key=flag)
+    await reach(watch, {flag: ["on"]})
+
+    async def read():
+        while True:
+            await watch.next()
+
+    site.stack.callback(asyncio.create_task(read()).cancel)
+    return watch
+
+
+async def shows(watch, flag, *values):
+    async def is_shown():
+        return sorted((await watch.items())[flag]) == list(values)
+
+    await until(is_shown)
+
+
+async def stays_on(watch, flag, door, probes=1):
+    """Waits until the client has asked this often through a door, and checks that the watch has not moved."""
+    queries = []
+
+    async def record(query):
+        queries.append(query)
+
+    async def has_asked():
+        assert await watch.items() == {flag: ["on"]}
+        return len(queries) >= probes
+
+    door.before_query = record
+    await until(has_asked)
+
+
+@http_scenario
+async def client_watches_and_writes_through_a_cut(site, key):
+    client, flag = await site.client(0, 1, 2), key + "flag"
+    watch = await watch_flag(site, client, flag)
+    site.cut()
+    await client.add(key, 1)
+    await (await site.client(1)).put(flag, "off")
+
+    # Neither the isolation nor the end of a connection takes the watch to the other side.
+    await stays_on(watch, flag, client.doors[2])
+    await client.doors[0].become("dead")
+    await client.doors[0].become("open")
+    await client.add(key, 1)
+    await client.put(flag, "local")
+    await shows(watch, flag, "local")
+    assert await client.get(key) == 2
+
+    await site.heal()
+    await shows(watch, flag, "local", "off")
+
+
+@http_scenario
+async def watch_takes_its_session_from_a_server_that_is_cut_off(site, key):
+    client, flag = await site.client(0, 1), key + "flag"
+    watch = await watch_flag(site, client, flag)
+    site.cut()
+    await (await site.client(1)).put(flag, "off")
+    await shows(watch, flag, "off")
+
+    assert await avoids(client.doors[0], lambda: client.add(key, 1))
+    assert await client.get(key) == 1
+
+
+@http_scenario
+async def watch_stays_while_a_call_is_in_flight(site, key):
+    client, flag = await site.client(0, 1, timeout=LONG), key + "flag"
+    watch = await watch_flag(site, client, flag)
+    may_arrive = asyncio.Event()
+    client.doors[0].before_update = lambda _: may_arrive.wait()
+    site.cut()
+    addition = asyncio.ensure_future(client.add(key, 1))
+    await (await site.client(1)).put(flag, "off")
+
+    await stays_on(watch, flag, client.doors[1], probes=3)
+    may_arrive.set()
+    await addition
+
+    assert await client.get(key) == 1
+
+
+@http_scenario
+async def watch_returns_with_its_session(site, key):
+    """If the watch stayed at the second server, a later cut would divide the session."""
+    client, flag = await site.client(0, 1), key + "flag"
+    first, events = client.doors[0], []
+    await first.become("dead")
+    watch = await watch_flag(site, client, flag)
+
+    first.on_event = events.append
+    await first.become("open")
+    await until(lambda: avoids(client.doors[1], lambda: client.get(key)))
+    await (await site.client(1)).put(flag, "off")
+    await shows(watch, flag, "off")
+
+    assert events
+
+
+@http_scenario
+async def watch_waits_for_a_restart_but_leaves_a_dead_or_hung_server(site, key):
+    async def join(state):
+        client = await site.client(0, 1, session="")
+        return client, await watch_flag(site, client, key + state), state
+
+    async def fail(client, watch, state):
+        await client.put(key + "other", "only at replica 0")
+        await client.doors[0].become(state)
+        await (await site.client(1)).put(key + state, "off")
+
+        await stays_on(watch, key + state, client.doors[1])
+        await shows(watch, key + state, "off")
+
+    users = [await join("dead"), await join("hung")]
+    site.cut()
+    await asyncio.gather(*(fail(*user) for user in users))
 
 
 # ---- a cluster in use ----

@@ -17,7 +17,8 @@ shopt -s inherit_errexit
 
 oldest_packages=(django==5.2.20 aiohttp==3.11.18)
 newest_packages=(django==6.1.4 aiohttp==3.14.5)
-python_tools=(gunicorn==27.0.1 gevent==26.9.0 mypy==2.5.0 django-stubs==6.1.4 flit_core==4.2.0)
+python_tools=(gunicorn==27.0.1 gevent==26.9.0 mypy==2.5.0 django-stubs==6.1.4 flit_core==4.2.0
+  freezegun==1.5.5)
 # These are no devDependencies, because npm would install those for users of the directory too.
 node_tools=(typescript@7.1.2 @types/node@26.6.13 express@5.3.0 express-session@1.19.0 @types/express@5.0.6
   @types/express-session@1.19.0 compression@1.8.2 @types/compression@1.8.1 undici@8.14.1)

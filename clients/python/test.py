@@ -1,6 +1,7 @@
 """Tests the parts of the Python client that other clients lack. The argument is the URL of a store."""
 
 import asyncio
+import contextlib
 import os
 import pickle
 import signal
@@ -16,6 +17,7 @@ from typing import Any
 from unittest import TestCase, mock
 
 from chinwag import AsyncClient, Client, Declined, Error, LockLost, Unavailable
+from freezegun import freeze_time
 
 # A wait that never ends fails the test.
 signal.alarm(300)
@@ -142,6 +144,41 @@ async def with_asyncio() -> None:
 asyncio.run(with_asyncio())
 
 
+async def end_watches() -> None:
+    """Each way to end a loop frees the connection, even while the watch is still referenced."""
+    loop = asyncio.get_running_loop()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        shared = AsyncClient(f"http://127.0.0.1:{listener.getsockname()[1]}")
+
+        watch: Any
+        for watch in [shared.watch(prefix=""), shared.watch_elements("k"), shared.subscribe({"get": "k"})]:
+            task = asyncio.ensure_future(anext(watch))
+            with (await loop.sock_accept(listener))[0] as connection:
+                await loop.sock_recv(connection, 1 << 16)
+                await loop.sock_sendall(connection, b"HTTP/1.1 200 OK\r\n\r\n")
+                task.cancel()
+                # A watch gives up a silent connection only after 25 s.
+                with contextlib.suppress(ConnectionResetError):
+                    assert await asyncio.wait_for(loop.sock_recv(connection, 1), 20) == b""
+
+    async with contextlib.aclosing(AsyncClient(sys.argv[1]).watch(key="python/none")) as watch:
+        await anext(watch)
+    assert [event async for event in watch] == []
+
+
+asyncio.run(end_watches())
+
+# A faked clock ends no lease, stops no timeout, and leaves nothing behind.
+with socket.create_server(("127.0.0.1", 0)) as silent, client.lock("python/lock", ttl=600):
+    silent_url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+    with freeze_time("2040-01-01"):
+        client.put("python/frozen", "during")
+        raises(Unavailable, Client(silent_url, timeout=0.1).get, "k")
+        raises(Unavailable, asyncio.run, AsyncClient(silent_url, timeout=0.1).get("k"))
+    client.put("python/frozen", "after")
+
+
 def interrupt_a_request() -> None:
     with hanging.accept()[0] as connection:
         connection.recv(1)
@@ -207,4 +244,21 @@ with tempfile.TemporaryDirectory() as directory:
     url = f"https://127.0.0.1:{server.server_port}"
     assert Client(url, ca=f"{directory}/ca").get("k") is None
     TestCase().assertRaisesRegex(Unavailable, "check `ca`", Client(url, timeout=5).get, "k")
+
+
+def refuse_plain_http(listener: socket.socket) -> None:
+    while True:
+        with listener.accept()[0] as connection:
+            connection.recv(1 << 16)
+            connection.sendall(b"\x15\x03\x03\x00\x02\x022")
+
+
+# The alert of a server with TLS reveals a wrong URL.
+listener = socket.create_server(("127.0.0.1", 0))
+threading.Thread(target=refuse_plain_http, args=[listener], daemon=True).start()
+url = f"http://127.0.0.1:{listener.getsockname()[1]}"
+with Client(url).watch(prefix="") as watch:
+    assert "use https" in str(next(watch))
+with AsyncClient(url).watch(prefix="") as watch:
+    assert "use https" in str(asyncio.run(watch.__anext__()))
 print("the Python client: passed")

@@ -6,11 +6,12 @@ import dns from "node:dns";
 import { EventEmitter, once } from "node:events";
 import { createServer, type IncomingMessage, type ServerResponse } from "node:http";
 import { type AddressInfo, connect, createServer as createTcpServer } from "node:net";
+import { Readable } from "node:stream";
 import { text } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
-import { Client } from "chinwag";
+import { Client, type Events } from "chinwag";
 
 const POOL_SIZE = 64;
 const LONG_MS = 600_000;
@@ -429,4 +430,84 @@ test("a first load reports only a restart or a delay", LIMIT, async (context) =>
   const slow = await eventsOf(context, first + further.repeat(4));
 
   assert.deepEqual([quick, restarted, slow], ["", "reloading", "reloading, reloading"]);
+});
+
+for (const [name, end] of Object.entries<(events: Events<unknown>) => unknown>({
+  return: (events) => events.return(),
+  throw: (events) => assert.rejects(events.throw(new RangeError()), RangeError),
+  disposal: (events) => events[Symbol.asyncDispose](),
+  "a destroyed stream": (events) =>
+    once(
+      Readable.from(events)
+        .destroy()
+        .on("error", () => {}),
+      "close",
+    ),
+})) {
+  test(`${name} ends a watch that waits`, LIMIT, async (context) => {
+    const server = await FakeServer.start(context);
+    const client = new Client(server.url, { timeoutMs: LONG_MS });
+
+    for (const events of [client.watch({ key: "k" }), client.watchElements("k"), client.subscribe("get")]) {
+      const next = events.next();
+      await server.until(() => server.watches.length > 0);
+
+      await Promise.all([once(server.watches.splice(0)[0], "close"), end(events)]);
+
+      assert.deepEqual(await next, { done: true, value: undefined });
+    }
+  });
+}
+
+test("a failed watch does not look closed", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const watch = new Client(server.url).watch({ key: "k" });
+  void server.until(() => server.watches.length > 0).then(() => server.watches[0].writeHead(404).end());
+
+  await assert.rejects(watch.next(), { status: 404 });
+  await assert.rejects(watch.next(), { status: 404 });
+});
+
+test("pages continue after an error", LIMIT, async (context) => {
+  const replies = [{ answer: { keys: ["a"] }, next: "a" }, null, { answer: { keys: ["b"] }, next: null }];
+  const server = createServer((_, response) => {
+    const reply = replies.shift();
+    response.writeHead(reply ? 200 : 404).end(JSON.stringify(reply));
+  });
+  context.after(() => server.close().closeAllConnections());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const keys = new Client(`http://127.0.0.1:${(server.address() as AddressInfo).port}`).keys("");
+
+  await assert.rejects(Array.fromAsync(keys), { status: 404 });
+
+  assert.deepEqual([await Array.fromAsync(keys), keys.after], [["b"], null]);
+});
+
+test("the alert of a server with TLS reveals a wrong URL", LIMIT, async (context) => {
+  const server = createTcpServer((socket) =>
+    socket.once("data", () => socket.end("\x15\x03\x03\x00\x02\x022")),
+  );
+  context.after(() => server.close());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const watch = new Client(`http://127.0.0.1:${(server.address() as AddressInfo).port}`).watch({ key: "k" });
+  context.after(watch.close);
+
+  assert.match(JSON.stringify(await watch.next()), /use https/);
+});
+
+test("a clock that is faked before the import stops no call", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const program = `
+    import { mock } from "node:test";
+    mock.timers.enable();
+    mock.method(performance, "now", () => 0);
+    const { Client } = await import("chinwag");
+    await new Client("${server.url}").put("key", "value");
+    const hurried = new Client("${server.url}", { timeoutMs: 200 });
+    await hurried.get("slow").catch(({ name }) => console.log(name));`;
+
+  const options = { cwd: import.meta.dirname, signal: context.signal };
+  const { stdout } = await promisify(execFile)("node", ["--input-type=module", "--eval", program], options);
+
+  assert.equal(stdout, "UnavailableError\n");
 });

@@ -128,6 +128,12 @@ const paused = client.withLock("js/lock", long, (lock) => {
 await assert.rejects(paused, { code: "lock_lost" });
 assert(wasLost);
 
+// Writes succeed after a test has turned the clock back or forth, and afterwards.
+for (const fakeNow of [() => 0, () => realNow() + long.ttlMs, realNow]) {
+  performance.now = fakeNow;
+  await client.put("js/faked", "written");
+}
+
 // Only the first eight waiters watch their queue, and the others still get their turn.
 let watches = 0;
 subscribe("undici:request:create", (message) => {

@@ -2,16 +2,20 @@
 
 A notification carries a cursor, from which another server can resume the watch. A server is isolated if it
 has no contact with a quorum, so its data may be stale. `_watch` turns the notifications into events.
+
+A watch runs at the server of its session, because the session adopts each cursor. If the two were on
+different sides of a cut, no server could serve the session. So a watch follows its session, and takes it
+along when it fails over.
 """
 
 import math
 from collections import deque
-from time import monotonic
 from typing import Any
 from urllib.parse import urlencode
 
-from ._errors import LOCAL, TRANSIENT, Error, classified, failure, from_json, is_not_issued
-from ._requests import PAUSE, Attempt, Requests
+from ._clock import monotonic
+from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json, is_not_issued
+from ._requests import PAUSE, Attempt, Requests, leave_isolated
 from ._servers import CHECK_TIME, Failures, Server
 from ._session import Tokens
 from ._transport import Expired, Stream
@@ -19,18 +23,28 @@ from ._transport import Expired, Stream
 #: Seconds of silence after which a watch gives up its connection. A server sends a heartbeat every 15.
 _IDLE_TIMEOUT = 25.0
 
-#: Seconds of silence after which a watch pings its server, if it has another one to fail over to.
-_STALL_TIMEOUT = 2.0
+#: Seconds of silence after which a watch pings its server, if it has another one to fail over to. The ping
+#: gets the same time. Both grow by two round trips, because a ping may need a new connection.
+_STALL_TIMEOUT = 0.6
 
-#: Seconds within which an idle watch notices that it was closed, or that its session has ended.
+#: Seconds of silence after which a resumed watch counts as connected. If nothing has changed, a server sends
+#: nothing, but an isolated one says so at once.
+_SETTLE_TIME = 0.5
+
+#: Seconds within which an idle watch notices that it was closed, or that its session has moved or ended.
 _INTERVAL = 0.25
 
-#: Seconds for which a watcher stays at an isolated server after it has found no better one.
-_ISOLATED_STAY = 10.0
+
+class _SessionMoved(Exception):
+    """The session has left the server of a watch."""
+
+
+class _Settled(Exception):
+    """A resumed watch has been silent for `_SETTLE_TIME`."""
 
 
 class Follower:
-    """Continues at the next server if the connection ends, or if the server reports that it is isolated.
+    """Reads the notifications of a watch at the server of its session, and fails over if that one fails.
 
     This is a class, because a generator would end with an interrupted call, or with its event loop.
     """
@@ -43,24 +57,28 @@ class Follower:
         self._selection = selection
         self._session = requests.session
         self._servers = requests.session.servers
+        if not self._servers.is_store and "query" in selection:
+            self._session.probe_query = selection["query"].encode()
 
-        self._server: Server | None = None
+        #: The server that the session had when the watch last looked, and the one that the watch tries next.
+        self._home = self._server = self._session.current
         self._failures = Failures(self._servers)
         self._moves = 0
         self._resume_at = -math.inf
-        self._stays_until: dict[Server, float] = {}
         #: The connection state that was last reported to the caller.
         self._is_connected = True
 
-    async def next(self) -> Any:
-        """Returns a notification, or the event `disconnected` or `connected`."""
+    async def next(self) -> list[Any]:
+        """Returns the next news: notifications, and the events `disconnected` and `connected`."""
         while True:
-            server = await self._choose_server()
             try:
-                news = await self._receive(server)
+                self._events = self._events or await self._connect(await self._choose_server())
+                news = await self._receive(self._events)
+            except _SessionMoved:
+                self.disconnect()
+                continue
             except Error as error:
-                self._leave(server)
-                news = await self._on_failure(server, error)
+                news = await self._on_failure(error)
             if news:
                 return news
 
@@ -76,39 +94,12 @@ class Follower:
     async def _choose_server(self) -> Server:
         await self.requests.sleep(self._resume_at - monotonic())
 
-        self._server = self._server or self._session.choose_server()
+        if (home := self._session.choose_server()) is not self._home:
+            self._home = self._server = home
         while self._failures.retry_at(self._server) > monotonic() and not self._session.loss:
             await self.requests.sleep(PAUSE)
             self._server = self._servers.after(self._server)
         return self._server
-
-    async def _receive(self, server: Server) -> Any:
-        """Handles one server-sent event. Returns what `next` should return, or `None` to keep waiting."""
-        if self._events:
-            name, data = await self._events.next()
-        else:
-            self._events = await self._connect(server)
-            name, data = "connected", b""
-
-        news = None
-        if name == "message":
-            news = from_json(server.url, data)
-            await self._on_notification(server, news["cursor"])
-        elif name == "failed":
-            error = failure(server.url, 500, data)
-            if error.code == "session_lost" and not is_not_issued(data):
-                await self.requests.check_timeline(server)
-            raise error
-        elif name in ("isolated", "connected"):
-            self._failures.last.pop(server, None)
-            is_isolated = name == "isolated"
-            news = self._report(f"{server.url} has no contact with a quorum" if is_isolated else None)
-
-        has_choice = len(self._servers.all) > 1
-        if not self._is_connected and has_choice and monotonic() > self._stays_until.get(server, -math.inf):
-            self._stays_until[server] = monotonic() + _ISOLATED_STAY
-            self._leave(server)
-        return news
 
     async def _connect(self, server: Server) -> "_Events":
         parameters = {**self._selection, "since": self.since} if self.since else self._selection
@@ -121,21 +112,82 @@ class Follower:
         # When a watch resumes, its cursor already says what it has seen, so it sends no tokens.
         sent = Tokens() if self.since else await attempt.tokens()
         response = await attempt.send(request, sent)
-        attempt.accept(response, sent)
+        if not response.stream:
+            raise attempt.error_in(response)
 
-        assert response.stream, "a successful watch has a stream"
+        try:
+            if server is not self._home:
+                await self._take_session_to(server)
+        except BaseException:
+            response.stream.close()
+            raise
         return _Events(self.requests, server, response.stream, math.inf if self.since else share)
+
+    async def _take_session_to(self, server: Server) -> None:
+        """Moves the session from the server that has failed the watch, unless it needs that server."""
+        home = self._home
+
+        # Without its server, the session is lost anyway if no other one has its updates.
+        if self._session.seen and not home.is_gone:
+            requests = Requests(self._session.fork(), self.requests.transport)
+            requests.until = self.requests.until
+            try:
+                await requests.probe(server, CHECK_TIME + server.allowance)
+            except Error as error:
+                # With its own code, this refusal could end a session whose server is only restarting.
+                if self._session.current is home:
+                    raise Error("timeout", f"the session cannot follow its watch: {error}") from None
+
+        is_unreachable = home.is_silent or isinstance(self._failures.last.get(home), NotSent)
+        self.requests.leave(home, server, may_relapse=not is_unreachable)
+        self._home = server
+
+    async def _receive(self, events: "_Events") -> list[Any]:
+        """Handles one server-sent event. Returns what `next` should return, or nothing to keep waiting."""
+        server = events.server
+        events.can_resume = self.since is not None
+        name, data = await events.next()
+
+        if name == "message":
+            notification = from_json(server.url, data)
+            await self._on_notification(server, notification["cursor"])
+            return [*self._on_progress(events), notification]
+
+        if name == "failed":
+            error = failure(server.url, 500, data)
+            if error.code == "session_lost" and not is_not_issued(data):
+                await self.requests.check_timeline(server)
+            raise error
+
+        if name == "isolated":
+            self._failures.last.pop(server, None)
+            events.has_worked = events.is_isolated = True
+            return self._report(f"{server.url} has no contact with a quorum")
+
+        if name == "connected":
+            events.is_isolated = False
+            return self._on_progress(events)
+        return []
+
+    def _on_progress(self, events: "_Events") -> list[Any]:
+        """Forgets the earlier failures, whose backoff would otherwise delay the next failover."""
+        self._moves, self._failures = 0, Failures(self._servers)
+        events.has_worked = True
+        return [] if events.is_isolated else self._report(None)
 
     async def _on_notification(self, server: Server, cursor: str | None) -> None:
         if cursor:
             await self.requests.check_timeline(server, cursor)
             earlier = (self.since or "").partition("-")[0]
-            self._session.adopt(cursor.partition("-")[0], Tokens([earlier]))
+            if not self._session.adopt_at(server, cursor.partition("-")[0], Tokens([earlier])):
+                raise _SessionMoved
 
-        self._moves, self._failures = 0, Failures(self._servers)
         self.since = cursor
 
-    async def _on_failure(self, server: Server, error: Error) -> Any:
+    async def _on_failure(self, error: Error) -> list[Any]:
+        server = self._server
+        self._leave(server, error)
+
         self._failures.add(server, error)
         witness = server if error.code == "session_lost" else self._failures.witness_of_loss()
         if witness:
@@ -147,18 +199,22 @@ class Follower:
             raise classified(final, False) from None
         return self._report(str(error))
 
-    def _leave(self, server: Server) -> None:
+    def _leave(self, server: Server, error: Error) -> None:
+        # The end of a working connection is no reason to move the session, because a proxy can cause it.
+        has_worked = self._events is not None and self._events.has_worked
+        may_be_healthy = has_worked and error.code == "no_answer" and not server.is_silent
+        self._server = server if may_be_healthy else self._servers.after(server)
+
         self.disconnect()
         self._moves += 1
         self._resume_at = monotonic() + PAUSE * min(1 + self._moves // len(self._servers.all), 10)
-        self._server = self._servers.after(server)
 
-    def _report(self, problem: str | None) -> dict[str, str] | None:
+    def _report(self, problem: str | None) -> list[Any]:
         """Returns an event if the watch has lost or regained its contact with the cluster."""
         was_connected, self._is_connected = self._is_connected, problem is None
         if was_connected == self._is_connected:
-            return None
-        return {"kind": "connected"} if problem is None else {"kind": "disconnected", "reason": problem}
+            return []
+        return [{"kind": "connected"} if problem is None else {"kind": "disconnected", "reason": problem}]
 
 
 class _Events:
@@ -166,8 +222,15 @@ class _Events:
 
     def __init__(self, requests: Requests, server: Server, stream: Stream, first_within: float) -> None:
         self.stream = stream
+        self.server = server
+        #: Whether the server has said that it is isolated.
+        self.is_isolated = False
+        #: Whether the server has shown that it serves the watch.
+        self.has_worked = False
+        #: Whether the watch has a cursor. Otherwise it is loading, and would start over at another server.
+        self.can_resume = False
         self._requests = requests
-        self._server = server
+        self._has_read = False
         #: The deadline for the first notification. A replica that lacks updates of the session sends only
         #: heartbeats, which would otherwise keep the watch waiting forever.
         self._first_by = monotonic() + first_within
@@ -176,6 +239,12 @@ class _Events:
 
     async def next(self) -> tuple[str, bytes]:
         """Returns the name and the data of the next event. A heartbeat (a comment) has an empty name."""
+        if self.can_resume and not self._has_read:
+            try:
+                await self._read(monotonic() + _SETTLE_TIME)
+            except _Settled:
+                return "connected", b""
+
         name = "message"
         while True:
             while not self._lines:
@@ -190,21 +259,47 @@ class _Events:
                 return name, value
             elif colon and not field:
                 if monotonic() > self._first_by:
-                    raise self._server.explain(Expired(), is_sent=True)
+                    raise self.server.explain(Expired(), is_sent=True)
                 return "", b""
 
-    async def _read(self) -> None:
-        limit = Attempt(self._requests, self._server, _IDLE_TIMEOUT, _STALL_TIMEOUT)
-        limit.interval = _INTERVAL
+    async def _read(self, settles_at: float = math.inf) -> None:
+        self._has_read = True
+        limit = _Wait(self._requests, self.server, self.is_isolated, self.can_resume, settles_at)
         try:
             part = await self.stream.read(limit)
         except (OSError, Expired) as problem:
-            raise self._server.explain(problem, is_sent=True) from None
+            raise self.server.explain(problem, is_sent=True) from None
         if not part:
-            raise Error("no_answer", f"{self._server.url} has ended the watch")
+            raise Error("no_answer", f"{self.server.url} has ended the watch")
 
         self._rest += part
         if b"\n" in part:
             *lines, last = bytes(self._rest).split(b"\n")
             self._lines.extend(lines)
             self._rest = bytearray(last)
+
+
+class _Wait(Attempt):
+    """The wait for the next bytes of a watch. It also ends when the watch should follow its session."""
+
+    def __init__(
+        self, requests: Requests, server: Server, is_isolated: bool, can_resume: bool, settles_at: float
+    ) -> None:
+        super().__init__(requests, server, _IDLE_TIMEOUT, _STALL_TIMEOUT + 2 * (server.round_trip or 0))
+        self._is_isolated = is_isolated
+        self._can_resume = can_resume
+        self._settles_at = settles_at
+
+    def next_wait(self) -> float:
+        if self._session.current is self.server:
+            if self._is_isolated:
+                leave_isolated(self._session, self.server)
+        elif self._can_resume:
+            raise _SessionMoved
+
+        if monotonic() >= self._settles_at:
+            raise _Settled
+
+        # Only a failover is worth frequent checks, because a process can have many idle watches.
+        self.interval = Attempt.interval if self.server.is_silent else _INTERVAL
+        return super().next_wait()

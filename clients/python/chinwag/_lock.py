@@ -11,14 +11,15 @@ import socket
 import uuid
 from collections.abc import Callable, Generator, Sequence
 from contextlib import closing, suppress
-from time import monotonic
+from functools import partial
 from typing import Any, Self
 
+from ._clock import monotonic
 from ._errors import TRANSIENT, Declined, Error, LockHeld, LockLost, ReleaseUnconfirmed, Unavailable
 from ._follower import Follower
 from ._process import process
 from ._requests import PAUSE, Cancelled, Requests
-from ._servers import LOCK_QUEUES, ORDERED, RENEWALS
+from ._servers import LOCK_QUEUES, ORDERED, RENEWALS, Server
 from ._session import Session
 from ._sockets import sockets
 from ._transport import Flag, Job, Transport, finish
@@ -88,7 +89,6 @@ class AsyncLock(AsyncWrites):
         #: The pause after the waiter's next failure.
         self._backoff = PAUSE
 
-        self._renewals: Requests | None = None
         #: Wakes the thread of the renewals after a release or a loss.
         self._has_ended = Flag()
         self._release: Job[None] | None = None
@@ -149,7 +149,7 @@ class AsyncLock(AsyncWrites):
 
         requests = Requests(self._session, self._transport(), ORDERED)
         try:
-            return await Update(requests, body).apply(near=self._renewer)
+            return await Update(requests, body).apply(first=self._renewer.choose_server())
         except Declined:
             # If we still hold the lock, the cause is a condition of the caller, or another kind of value.
             if (await self._queue(requests))[:1] == [self.holder]:
@@ -169,10 +169,9 @@ class AsyncLock(AsyncWrites):
             await self._wait_for_turn(requests, monotonic() + self._wait)
 
             self._renewer = self._session.fork()
-            self._renewals = renewals = Requests(self._renewer, sockets(), RENEWALS)
             self._is_acquired = True
             # Renew in a thread even under asyncio, because a holder that computes blocks its event loop.
-            self._process.start_thread(lambda: self._hold(renewals))
+            self._process.start_thread(self._hold)
         except GeneratorExit:
             raise  # The garbage collector ends an abandoned task, perhaps while Python exits.
         except BaseException as error:
@@ -264,37 +263,69 @@ class AsyncLock(AsyncWrites):
         self._sent_at = sent_at
         return self._remaining() > 0
 
-    def _hold(self, renewals: Requests) -> None:
+    def _hold(self) -> None:
         """Renews the lease until it or the holder's session is lost, and then reports the loss."""
         self._session.on_loss.add(self._end_renewals)
-        with suppress(Cancelled):
-            finish(self._renew(renewals))
+        finish(self._keep_renewing())
         self._session.on_loss.discard(self._end_renewals)
 
         if self._on_lost and self._is_acquired and not self._release:
             self._on_lost()
 
     def _end_renewals(self) -> None:
-        if self._renewals and self._process is process():
-            self._renewals.until = -math.inf
+        if self._process is process():
             self._has_ended.set()
 
-    async def _renew(self, requests: Requests) -> None:
+    async def _keep_renewing(self) -> None:
         while not self.lost:
             if self._ttl == self._holder_ttl:
-                await requests.transport.wait(self._has_ended, self._remaining() - self._ttl * 2 / 3)
+                await sockets().wait(self._has_ended, self._remaining() - self._ttl * 2 / 3)
             if self.lost:
                 break
 
             sent_at = monotonic()
             try:
-                await self._lock(requests, str(self.fence), self._holder_ttl, self._remaining())
-                if not self.lost:
+                if await self._renew() and not self.lost:
                     self._sent_at, self._ttl = sent_at, self._holder_ttl
             except Error as error:
                 if error.code == "declined":
                     self._is_lost = True
-                await requests.sleep(min(PAUSE, self._remaining()))
+                await sockets().wait(self._has_ended, min(PAUSE, self._remaining()))
+
+    async def _renew(self) -> Receipt | None:
+        """Renews the lease once. Returns `None` if the lock has ended meanwhile.
+
+        If a server takes more than its share of the time, the next one gets a renewal too, and the first
+        result counts. A failover would start again each time, and so never finish if all servers are slow.
+        A renewal that arrives late does no harm, because it needs the holder's fencing token.
+        """
+        servers, server = self._renewer.servers, self._renewer.choose_server()
+        share = min(self._remaining(), self._renewer.timeout) / len(servers.all)
+        fence, ttl = str(self.fence), self._holder_ttl
+        renewals: dict[Job[Receipt], Requests] = {}
+        is_over = Flag()
+
+        self._has_ended.wakers.append(is_over.set)
+        try:
+            while not (is_over.is_set or self.lost):
+                requests = Requests(self._renewer, sockets(), RENEWALS)
+                requests.divides_timeout = False
+                job = Job(partial(self._lock, requests, fence, ttl, self._remaining(), server))
+                job.done.wakers.append(is_over.set)
+                renewals[job] = requests
+                job.start()
+
+                is_last = len(renewals) == len(servers.all)
+                patience = min(share + server.allowance, self._remaining() / 2)
+                await sockets().wait(is_over, math.inf if is_last else patience)
+                server = servers.after(server)
+        finally:
+            self._has_ended.wakers.remove(is_over.set)
+            finished = [job for job in renewals if job.done.is_set]
+            for requests in renewals.values():
+                requests.until = -math.inf
+
+        return await finished[0].result(sockets()) if finished else None
 
     async def _unlock(self, was_lost: bool) -> None:
         was_lost |= self._session.loss is not None
@@ -312,20 +343,25 @@ class AsyncLock(AsyncWrites):
             raise self._loss()
 
     async def _lock(
-        self, requests: Requests, fence: str | None, ttl: float, timeout: float = math.inf
+        self,
+        requests: Requests,
+        fence: str | None,
+        ttl: float,
+        timeout: float = math.inf,
+        first: Server | None = None,
     ) -> Receipt:
         """Joins the queue or renews a waiter's place. With a `fence`, it renews the holder's lease."""
         body = to_json({"lock": {**self._place, "ttl_ms": ttl_ms(ttl), "fence": fence}})
         update = Update(requests, body, is_idempotent=True)
         try:
-            return await update.apply(timeout)
+            return await update.apply(timeout, first)
         finally:
             self._copies += update.copies
 
     async def _leave(self, transport: Transport, timeout: float) -> Receipt:
         requests = Requests(self._session.latest(), transport, LOCK_QUEUES)
         update = Update(requests, to_json({"unlock": self._place}))
-        return await update.apply(timeout, near=self._renewer, may_end=False)
+        return await update.apply(timeout, first=self._renewer.choose_server(), may_end=False)
 
     async def _queue(self, requests: Requests) -> list[Any]:
         reply = await requests.query(to_json({"lookup": self.key}))

@@ -9,9 +9,9 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import islice
-from time import monotonic
 from typing import Any, TypeVar
 
+from ._clock import monotonic
 from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json, is_not_issued
 from ._process import process
 from ._servers import (
@@ -38,6 +38,15 @@ PAUSE = 0.1
 #: The greatest number of tokens in one request.
 TOKENS_MAX = 32
 
+#: Seconds for which a session stays at an isolated server after it has found no better one.
+_ISOLATED_STAY = 5.0
+
+#: The timeout, in seconds, for asking a server whether it has a quorum. That takes a round of consensus.
+_QUORUM_CHECK_TIME = 5.0
+
+#: How often a search probes a better server, in the hope of a moment in which the session has no call.
+_IDLE_TRIES = 20
+
 #: The maximum number of consecutive tries at one server after broken connections. Pooled connections can be
 #: stale, so a broken one does not mean that the server is down.
 _STALE_MAX = 16
@@ -55,6 +64,8 @@ class Requests:
         self.transport = transport
         #: The deadline after which waits raise `Cancelled`. Any thread can lower it to cancel them.
         self.until = math.inf
+        #: Whether each server gets only a share of a call's timeout, which leaves time for the others.
+        self.divides_timeout = True
         self._pool = pool
         #: The query with which a waiting call checks whether its server lags.
         self._probe_query = EMPTY_QUERY if session.servers.is_store else None
@@ -75,14 +86,33 @@ class Requests:
         send: Callable[["Attempt"], Awaitable[T]],
         timeout: float = math.inf,
         is_in_doubt: Callable[[], bool] = lambda: False,
-        near: Session | None = None,
+        first: Server | None = None,
         may_end: bool = True,
     ) -> T:
         """Tries the servers in turn, until one completes the request or further retries are pointless.
 
-        `is_in_doubt` tells whether an earlier attempt may have taken effect. If `near` is given, the first
-        attempt goes to that session's server. `may_end` allows this call to declare the session lost.
+        `is_in_doubt` tells whether an earlier attempt may have taken effect. The first attempt goes to
+        `first`, or to the session's server. `may_end` allows this call to declare the session lost.
         """
+        session, call, own = self.session, object(), process()
+        try:
+            with own.mutex:
+                session.calls[call] = own
+            return await self._try_servers(
+                send, timeout, is_in_doubt, first or session.choose_server(), may_end
+            )
+        finally:
+            with own.mutex:
+                session.calls.pop(call, None)
+
+    async def _try_servers(
+        self,
+        send: Callable[["Attempt"], Awaitable[T]],
+        timeout: float,
+        is_in_doubt: Callable[[], bool],
+        first: Server,
+        may_end: bool,
+    ) -> T:
         session, servers = self.session, self.session.servers
         timeout = min(timeout, session.timeout)
         began = monotonic()
@@ -91,7 +121,7 @@ class Requests:
         were_down = servers.are_down
         self._return_by = monotonic() + servers.return_time() if were_down else math.inf
 
-        first = server = (near or session).choose_server()
+        server, home = first, session.current
         failures = Failures(servers)
         rounds = 0
 
@@ -103,9 +133,13 @@ class Requests:
             try:
                 if monotonic() >= failures.retry_at(server) or session.loss:
                     # A server that hangs must leave time for the others.
-                    share = min(end - monotonic(), timeout / len(servers.all))
+                    share = min(
+                        end - monotonic(), timeout / (len(servers.all) if self.divides_timeout else 1)
+                    )
                     reply = await self.attempt(send, server, share, failures.stall_timeout(server), call)
                     self._move(first, server, failures)
+                    if home is not first:  # The session now depends on this server, so its watches go there.
+                        self.leave(home, server, may_relapse=True)
                     if server.is_slow:  # The next call should already have an alternative.
                         servers.check_slowness()
                     return reply
@@ -223,6 +257,17 @@ class Requests:
             remedy = "run `chinwag doctor`, and make a new client if the restore was intended"
             message = f"{server.url} serves another timeline than this session: {remedy}"
             raise Error("other_timeline", message, 503, may_take_effect)
+
+    async def probe(self, server: Server, timeout: float, fresh: bool = False) -> None:
+        """Returns when a server has all updates of the session, and adopts its token. Use it with a fork."""
+        query, headers = self.session.probe_query, {"Chinwag-Fresh": "true"} if fresh else {}
+        await self.attempt(lambda one: one.ask("query", query, headers), server, timeout, math.inf)
+
+    def leave(self, old: Server, new: Server, *, may_relapse: bool) -> None:
+        """Moves the session like `Session.leave`, and sees to its return."""
+        self.session.leave(old, new, may_relapse=may_relapse)
+        if not self.session.is_named:
+            _probe_later(self.session)
 
     def _move(self, old: Server, new: Server, failures: Failures) -> None:
         if old is not new:
@@ -393,6 +438,43 @@ class Attempt(Limit):
         return error
 
 
+def leave_isolated(session: Session, isolated: Server) -> None:
+    """Moves a session in the background to another server that has its updates. Call this repeatedly."""
+    if len(session.servers.all) > 1 and monotonic() >= session.search_at:
+        session.search_at = monotonic() + _ISOLATED_STAY
+        session.search.start(lambda: _search(session, isolated))
+
+
+async def _search(session: Session, isolated: Server) -> None:
+    for server in session.servers.others(isolated):
+        with suppress(Error):
+            if await _move_when_idle(session, isolated, server):
+                break
+
+    session.search_at = monotonic() + _ISOLATED_STAY
+    if not session.is_named:
+        _probe_later(session)
+
+
+async def _move_when_idle(session: Session, isolated: Server, server: Server) -> bool:
+    # A fresh read shows that the server has a quorum. Its token also keeps the session from returning before
+    # the cut has healed. A service other than the store may have no fresh reads.
+    fresh = session.servers.is_store
+    fork = session.fork()
+    requests = Requests(fork, sockets(), PROBES)
+
+    for _ in range(_IDLE_TRIES):
+        probed = session.seen
+        fork.seen |= probed
+        await requests.probe(server, _QUORUM_CHECK_TIME, fresh)
+        if session.leave_if_idle(isolated, server, probed, fork.seen):
+            return True
+
+        fresh = False
+        await requests.sleep(PAUSE)
+    return False
+
+
 def _probe_later(session: Session) -> None:
     """After a failover, probes the preferred servers in the background, so that the session can return."""
     # Most named sessions serve one web request, and are not worth a thread.
@@ -420,8 +502,7 @@ async def _probe(alive: weakref.ref[Session], pause: float) -> None:
             continue
 
         try:
-            requests = Requests(session.fork(), sockets(), PROBES)
-            await requests.attempt(lambda one: one.ask("query", EMPTY_QUERY), server, CHECK_TIME, math.inf)
+            await Requests(session.fork(), sockets(), PROBES).probe(server, CHECK_TIME)
         except Error as error:
             # Only the store knows this query, but another service's refusal also shows that the server is up.
             if error.code != "invalid_request":

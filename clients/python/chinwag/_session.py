@@ -8,11 +8,12 @@ has started from a token: it is never replaced.
 
 import math
 from collections.abc import Callable
-from time import monotonic
 
+from ._clock import monotonic
 from ._errors import Error, SessionLost, classified
 from ._process import Process, process
-from ._servers import Failures, Server, Servers
+from ._servers import EMPTY_QUERY, Failures, Server, Servers
+from ._transport import SharedJob
 from ._types import checked, seconds
 
 Tokens = frozenset[str]
@@ -47,8 +48,17 @@ class Session:
         self.on_loss: set[Callable[[], object]] = set()
         self._successor: Session | None = None
 
-        #: The server at which requests begin.
+        #: The server at which requests begin. The watches of the session follow it.
         self.current = servers.first()
+        #: The calls in flight, each with its process, because the child of a fork inherits none of them.
+        self.calls: dict[object, Process] = {}
+        #: The search for a server to which the session can go from an isolated one, and its earliest restart.
+        self.search: SharedJob[None] = SharedJob()
+        self.search_at = -math.inf
+
+        #: A query that shows whether a server has the session's updates. Only the store knows the default, so
+        #: a subscription to another service puts its own query here.
+        self.probe_query = EMPTY_QUERY
         self.probe_pause = _PROBE_PAUSE
         #: The process in which a thread probes the preferred servers.
         self.probing_in: Process | None = None
@@ -61,7 +71,7 @@ class Session:
     def fork(self) -> "Session":
         """Returns a named session that continues from here on its own."""
         other = self.sibling(",".join(self.seen))
-        other.current = self.current
+        other.current, other.probe_query = self.current, self.probe_query
         return other
 
     def latest(self) -> "Session":
@@ -81,6 +91,16 @@ class Session:
         if token:
             with process().mutex:
                 self.seen = (self.seen - covered) | {token}
+
+    def adopt_at(self, server: Server, token: str, covered: Tokens) -> bool:
+        """Adopts the token of a watch, and returns `True`, unless the session has left that watch's server.
+
+        A session that depends on two servers can continue at neither, if they are cut off from each other.
+        """
+        with process().mutex:
+            if server is self.current:
+                self.adopt(token, covered)
+            return server is self.current
 
     def end(self, witness: Server, cause: Error) -> None:
         """Marks the session as lost and notifies its listeners, unless it is a named session.
@@ -115,14 +135,34 @@ class Session:
         A failure alone is no reason to move, because a server without a quorum can be the only one that has
         the session's updates.
         """
-        if old is not new and old is self.current:
-            # Back off if the server keeps answering probes while its requests hang, because each return to it
-            # then costs a timeout.
+        if old is not new:
             has_hung = failures.last[old].code in ("timeout", "outcome_unknown") and not old.is_silent
-            has_relapsed = has_hung and monotonic() < self._returned_at + _PROBE_PAUSE_MAX
-            self.probe_pause = min(2 * self.probe_pause, _PROBE_PAUSE_MAX) if has_relapsed else _PROBE_PAUSE
+            self.leave(old, new, may_relapse=has_hung)
 
+    def leave(self, old: Server, new: Server, *, may_relapse: bool) -> None:
+        """Goes to `new`, unless the session has left `old` meanwhile.
+
+        `may_relapse` says that `old` answers probes in spite of its fault. If it fails again after a return,
+        the probes back off, because each return costs a timeout or interrupts the watches.
+        """
+        with process().mutex:
+            if old is new or old is not self.current:
+                return
+
+            has_relapsed = may_relapse and monotonic() < self._returned_at + _PROBE_PAUSE_MAX
+            self.probe_pause = min(2 * self.probe_pause, _PROBE_PAUSE_MAX) if has_relapsed else _PROBE_PAUSE
             self.current = new
+
+    def leave_if_idle(self, old: Server, new: Server, probed: Tokens, answered: Tokens) -> bool:
+        """Goes to `new`, which has `answered` the tokens `probed`, and returns whether it has left `old`.
+
+        It stays if a call has ended since the probe or is in flight, because only `old` may have its update.
+        """
+        with (own := process()).mutex:
+            if old is self.current and self.seen == probed and own not in self.calls.values():
+                self.seen = answered
+                self.leave(old, new, may_relapse=True)
+            return old is not self.current
 
     def return_to(self, server: Server) -> None:
         self.current, self._returned_at = server, monotonic()

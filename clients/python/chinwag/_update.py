@@ -9,13 +9,13 @@ carry the same idempotency key, tokens and token age, because these identify the
 """
 
 import math
-from time import monotonic
 from typing import Any
 
+from ._clock import monotonic
 from ._errors import Error, from_json
 from ._requests import TOKENS_MAX, Attempt, Requests
 from ._servers import Server
-from ._session import Session, Tokens
+from ._session import Tokens
 from ._types import Receipt
 
 #: The maximum age, in seconds, of a token that a checked update may use.
@@ -49,15 +49,15 @@ class Update:
         self._sent = self._covered = Tokens()
 
     async def apply(
-        self, timeout: float = math.inf, near: Session | None = None, may_end: bool = True
+        self, timeout: float = math.inf, first: Server | None = None, may_end: bool = True
     ) -> Receipt:
-        """Sends the update until it succeeds or fails for good, starting at the server of `near`.
+        """Sends the update until it succeeds or fails for good, starting at the server `first`.
 
         If you would swallow `SessionLost`, pass `may_end=False`, so that the next request reports the loss.
         """
         try:
             reply = await self._requests.send_with_retries(
-                self._try, timeout, lambda: self._is_in_doubt, near, may_end
+                self._try, timeout, lambda: self._is_in_doubt, first, may_end
             )
             self._is_in_doubt = False
         finally:
@@ -100,7 +100,7 @@ class Update:
         tokens = self._session.seen
         age = monotonic() - arrived_at
 
-        is_recent = server is attempt.server and age < _TOKEN_AGE_MAX
+        is_recent = server is attempt.server and 0 <= age < _TOKEN_AGE_MAX
         if not (is_allowed and is_recent and attempt.server.takes_checked and len(tokens) <= TOKENS_MAX):
             return False
 

@@ -4,10 +4,10 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Iterator
-from time import monotonic
 from types import MappingProxyType
 from typing import Any, Generic, Self, TypeVar, cast
 
+from ._clock import monotonic
 from ._errors import Error
 from ._follower import Follower
 from ._pages import page_of_elements
@@ -15,7 +15,7 @@ from ._process import process
 from ._requests import Cancelled, Requests
 from ._session import Session
 from ._sockets import sockets
-from ._transport import Transport, finish
+from ._transport import Timer, Transport, finish
 from ._types import Changed, ElementsChanged, ElementsEvent, Event, Item, checked, copy_values, decode_item
 
 E = TypeVar("E")
@@ -23,6 +23,9 @@ E = TypeVar("E")
 #: Seconds between the events `reloading` of one load. Constant writes can keep a load from ending, and the
 #: silence would look like "no change".
 _REPORT_INTERVAL = 5.0
+
+#: Seconds after a cancelled call for which the connection stays open, in case the caller only polls.
+_LINGER_TIME = 2.0
 
 
 class _Stream(Generic[E]):
@@ -55,6 +58,8 @@ class _Stream(Generic[E]):
         #: The task that reads for `async for`. It survives a cancelled call, so that polling with a timeout
         #: keeps the connection open.
         self._task: asyncio.Task[None] | None = None
+        #: Frees the connection if no call follows a cancelled one.
+        self._linger: Timer | None = None
 
     def close(self) -> None:
         """Ends the iteration and the connection. Any thread can call this."""
@@ -63,6 +68,11 @@ class _Stream(Generic[E]):
             self._requests.until = -math.inf
             if not self._reader:
                 self._follower.disconnect()
+
+    async def aclose(self) -> None:
+        """Ends the iteration and the connection, like `close`."""
+        self.close()
+        self._cancel_task()
 
     def __iter__(self) -> Self:
         return self
@@ -85,7 +95,16 @@ class _Stream(Generic[E]):
                 self._task = asyncio.create_task(self._read(loop_transport()))
 
             task = self._task
-            await asyncio.wait([task])
+            if self._linger:
+                self._linger.cancel()
+                self._linger = None
+
+            try:
+                await asyncio.wait([task])
+            except asyncio.CancelledError:
+                self._linger = self._linger or loop_transport().call_later(_LINGER_TIME, self._suspend)
+                raise
+
             if not task.cancelled():
                 task.result()
 
@@ -103,9 +122,21 @@ class _Stream(Generic[E]):
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        self.close()
+        await self.aclose()
+
+    def _cancel_task(self) -> None:
         if self._task and self._task.get_loop() is asyncio.get_running_loop():
             self._task.cancel()
+
+    def _suspend(self) -> None:
+        """Frees the connection of a reader that has gone. One that returns resumes from the cursor."""
+        self._linger = None
+        self._cancel_task()
+
+        with process().mutex:
+            # A load has no cursor yet, and would start over for a caller that polls rarely.
+            if not self._reader and self._since:
+                self._follower.disconnect()
 
     def _must_read(self) -> bool:
         if self._is_closed:
@@ -138,8 +169,8 @@ class _Stream(Generic[E]):
                 self._follower.disconnect()
                 self._requests.transport = transport
 
-            news = await self._follower.next()
-            self._ready.extend(self._events(news) if "cursor" in news else [news])
+            for news in await self._follower.next():
+                self._ready.extend(self._events(news) if "cursor" in news else [news])
             self._since, is_intact = self._follower.since, True
         except Cancelled:
             pass

@@ -13,6 +13,8 @@ export interface CallOptions {
     signal?: AbortSignal;
     /** The first server to try. The default is that of the session. */
     server?: Server;
+    /** Gives each server the whole timeout instead of a share, because other calls try the other servers. */
+    isPatient?: boolean;
     /**
      * Keeps this call from declaring the session lost. Set it if you would swallow `SessionLostError`, so that
      * the next request reports the loss.

@@ -5,7 +5,7 @@ import { ChinwagError } from "./errors.js";
 import { Failures } from "./failures.js";
 import { errorOf, hasCode, isConnectionFailure, maySucceedElsewhere } from "./problems.js";
 import { CHECK_TIMEOUT_MS, STALL_TIMEOUT_MS } from "./server.js";
-import { now, sleep } from "./time.js";
+import { now, sleep, startTimer } from "./time.js";
 /** The first pause before a retry. */
 export const RETRY_PAUSE_MS = 100;
 /** The longest pause between two rounds over all servers. */
@@ -49,6 +49,8 @@ class Call {
     #session;
     #options;
     #first;
+    /** The server of the session when the call began. */
+    #home;
     #began;
     #deadline;
     /** Each attempt's share of the timeout, so that a server that hangs leaves time for the others. */
@@ -64,9 +66,10 @@ class Call {
         this.#session = session;
         this.#options = options;
         this.#first = server;
+        this.#home = session.server;
         this.#began = began;
         this.#deadline = began + timeoutMs;
-        this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
+        this.#shareMs = Math.max(options.isPatient ? timeoutMs : timeoutMs / servers.length, RETRY_PAUSE_MS);
         this.#failures = new Failures(servers);
         if (session.cluster.isDown) {
             const roundTripMs = Math.max(...servers.map((one) => one.roundTripMs));
@@ -78,11 +81,13 @@ class Call {
         this.#session.probeIfDue();
         cluster.checkHealth(this.#first);
         cluster.activeCalls++;
+        this.#session.callsInFlight++;
         try {
             return await this.#tryServers(request);
         }
         finally {
             cluster.activeCalls--;
+            this.#session.callsInFlight--;
         }
     }
     async #tryServers(request) {
@@ -121,17 +126,20 @@ class Call {
         const attempt = new Attempt(this.#session, server, limits);
         attempt.mayTakeEffect = this.#mayTakeEffect;
         if (this.#returnBy < Infinity) {
-            const timer = setTimeout(() => {
+            const timer = startTimer(this.#returnBy - now(), () => {
                 if (this.#session.cluster.isDown)
                     attempt.scope.close();
-            }, Math.max(this.#returnBy - now(), 0));
-            attempt.scope.onClose(() => clearTimeout(timer));
+            });
+            attempt.scope.onClose(timer.cancel);
         }
         return attempt;
     }
     #onAnswer(server) {
+        // The session now depends on this server, even if the call has begun there, so its watches go there too.
         if (server !== this.#first)
             this.#session.moveTo(server, this.#failures);
+        else
+            this.#session.leave(this.#home, server, { mayRelapse: true });
         // The next call should already have an alternative.
         if (server.isSlow)
             this.#session.cluster.checkSlowness();

@@ -13,7 +13,7 @@ import { isTransient, nullIfDeclined } from "./problems.js";
 import { sendQuery } from "./query.js";
 import { conditionsOf, putOf } from "./store.js";
 import { closable, follow } from "./subscription.js";
-import { now, sleep, within } from "./time.js";
+import { now, Scope, sleep, within } from "./time.js";
 import { sendUpdate } from "./update.js";
 /** The longest time to live of a place in the queue, because a dead waiter blocks all behind it. */
 const WAITER_TTL_MS_MAX = 10_000;
@@ -244,11 +244,43 @@ export class Lease {
             pauseMs = Math.min(RETRY_PAUSE_MS, this.#ttlMs / 10);
         }
     }
+    /**
+     * Renews the lease once.
+     *
+     * If a server takes more than its share of the time, the next one gets a renewal too, and the first result
+     * counts. A failover would start again each time, and so never finish if all servers are slow. A renewal
+     * that arrives late does no harm, because it needs the holder's fencing token.
+     */
     async #renew() {
         const sentAt = now();
-        const timeoutMs = Math.min(this.#remainingMs(), this.#session.timeoutMs);
-        const options = { purpose: "leases", timeoutMs, signal: this.signal };
-        await this.#sendLock(String(this.fence), this.#holderTtlMs, options);
+        const { cluster, timeoutMs: timeoutMsMax } = this.#session;
+        const shareMs = Math.min(this.#remainingMs(), timeoutMsMax) / cluster.servers.length;
+        const renewals = [];
+        let server = this.#renewer.chooseServer();
+        let receipt;
+        const end = new AbortController();
+        const scope = new Scope(this.signal);
+        scope.onClose(() => end.abort());
+        try {
+            while (!receipt && !this.lost) {
+                const timeoutMs = Math.min(this.#remainingMs(), timeoutMsMax);
+                const options = {
+                    purpose: "leases",
+                    timeoutMs,
+                    server,
+                    isPatient: true,
+                    signal: end.signal,
+                };
+                renewals.push(this.#sendLock(String(this.fence), this.#holderTtlMs, options));
+                const isLast = renewals.length === cluster.servers.length;
+                const patienceMs = Math.min(shareMs + server.allowanceMs, this.#remainingMs() / 2);
+                receipt = await within(isLast ? Infinity : patienceMs, Promise.race(renewals));
+                server = cluster.after(server);
+            }
+        }
+        finally {
+            scope.close();
+        }
         if (this.lost)
             return;
         this.#sentAt = sentAt;

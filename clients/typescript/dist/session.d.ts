@@ -10,6 +10,11 @@ interface Settings {
     failFast?: boolean;
     server?: Server;
 }
+interface ProbeOptions {
+    timeoutMs: number;
+    fresh?: boolean;
+    signal?: AbortSignal;
+}
 /** A session never forgets a token. If it is lost, it fails for good, and a successor takes its place. */
 export declare class Session {
     #private;
@@ -18,8 +23,17 @@ export declare class Session {
     readonly isNamed: boolean;
     /** Whether a request waits until its timeout for updates that no reachable server can get. */
     readonly waitsForLostUpdates: boolean;
+    /** The number of calls that have begun and not ended. */
+    callsInFlight: number;
+    /**
+     * A query that shows whether a server has the session's updates. Only the store knows the default, so a
+     * subscription to another service puts its own query here.
+     */
+    probeQuery: string;
     constructor(cluster: Cluster, { timeoutMs, token, failFast, server }: Settings);
     get seen(): ReadonlySet<string>;
+    /** The server at which requests begin. The watches of the session follow it. */
+    get server(): Server;
     /** All tokens as one text. */
     get token(): string;
     /** The reason for which the session has ended, if it has. */
@@ -57,8 +71,23 @@ export declare class Session {
      * Calls in progress stay where they are, because a retry would add load and a second record.
      */
     chooseServer(): Server;
+    /** Calls `listener` whenever the session changes its server. Returns a function that removes it. */
+    onMove(listener: () => void): () => void;
     /** Makes later requests begin at another server, after these failures. */
     moveTo(server: Server, failures: Failures): void;
+    /**
+     * Goes to another server, unless the session has left `old` meanwhile.
+     *
+     * `mayRelapse` says that `old` answers probes in spite of its fault. If it fails again after a return, the
+     * probes back off, because each return costs a timeout or interrupts the watches.
+     */
+    leave(old: Server, server: Server, { mayRelapse }: {
+        mayRelapse: boolean;
+    }): void;
+    /** Goes from an isolated server to another one that has the session's updates. Call this repeatedly. */
+    leaveIsolated(isolated: Server, signal: AbortSignal): Promise<void>;
+    /** Resolves when a server has all updates of the session, and adopts its token. Use it with a fork. */
+    probeAt(server: Server, { fresh, ...limits }: ProbeOptions): Promise<void>;
     /** Tries in the background to return to the preferred server. An idle client sends no probes. */
     probeIfDue(): void;
 }

@@ -9,5 +9,5 @@ export interface Message {
 }
 /** Yields the messages of a selection, and `connected` and `disconnected`, until the signal aborts. */
 export declare function follow<M extends Message>(session: Session, selection: Selection, purpose: Purpose, signal: AbortSignal): AsyncIterable<M | Contact>;
-/** Returns events with a method `close`, which also ends a wait for the next event. */
+/** Returns events with a method `close`. Each way to end them also ends a wait for the next event. */
 export declare function closable<T>(start: (closed: AbortSignal) => AsyncIterable<T>, signal?: AbortSignal): Events<T>;

@@ -2,29 +2,42 @@
 //
 // A message carries a cursor, from which another server can resume. A server is isolated if it has no
 // contact with a quorum, so its data may be stale. watch.ts interprets the messages.
+//
+// A subscription runs at the server of its session, because the session adopts each cursor. If the two were
+// on different sides of a cut, no server could serve the session. So a subscription follows its session, and
+// takes it along when it fails over.
 import { Attempt } from "./attempt.js";
 import { ChinwagError, UnavailableError } from "./errors.js";
 import { eventsOf } from "./event-stream.js";
 import { endSessionIfRefused, RETRY_PAUSE_MS } from "./failover.js";
 import { Failures } from "./failures.js";
-import { errorOf, maySucceedElsewhere } from "./problems.js";
-import { IDLE_TIMEOUT_MS } from "./server.js";
-import { now, Scope, sleep } from "./time.js";
-/** After this much silence, a watch pings its server, if it has another one to fail over to. */
-const WATCH_STALL_TIMEOUT_MS = 2_000;
+import { errorOf, isConnectionFailure, maySucceedElsewhere } from "./problems.js";
+import { CHECK_TIMEOUT_MS, IDLE_TIMEOUT_MS } from "./server.js";
+import { now, Scope, sleep, within } from "./time.js";
+/**
+ * After this much silence, a watch pings its server, if it has another one to fail over to. The ping gets the
+ * same time. Both grow by two round trips, because a ping may need a new connection.
+ */
+const WATCH_STALL_TIMEOUT_MS = 600;
+/**
+ * A resumed watch counts as connected after this much silence. If nothing has changed, a server sends
+ * nothing, but an isolated one says so at once.
+ */
+const SETTLE_MS = 500;
 /** The longest pause between two connections. */
 const RECONNECT_PAUSE_MS_MAX = 2_000;
-/** A watch stays at an isolated server for this time, after it has found no better one. */
-const ISOLATED_STAY_MS = 10_000;
+/** The pause with which a watch at an isolated server reminds its session to look for a better one. */
+const SEARCH_PAUSE_MS = 1_000;
 /** Yields the messages of a selection, and `connected` and `disconnected`, until the signal aborts. */
 export function follow(session, selection, purpose, signal) {
     return new Subscription(session, selection, purpose, signal).run();
 }
-/** Returns events with a method `close`, which also ends a wait for the next event. */
+/** Returns events with a method `close`. Each way to end them also ends a wait for the next event. */
 export function closable(start, signal) {
     const controller = new AbortController();
     const scope = new Scope(signal);
     scope.onClose(() => controller.abort());
+    let failure;
     async function* events() {
         try {
             for await (const event of start(controller.signal)) {
@@ -33,11 +46,40 @@ export function closable(start, signal) {
                 yield event;
             }
         }
+        catch (error) {
+            if (!scope.isClosed)
+                failure = { error };
+            throw error;
+        }
         finally {
             scope.close();
         }
     }
-    return Object.assign(events(), { close: scope.close });
+    const generator = events();
+    const close = () => {
+        failure = undefined;
+        scope.close();
+    };
+    return {
+        close,
+        // An error finishes a generator, after which a loop would end as if the events had been closed.
+        next: () => (failure ? Promise.reject(failure.error) : generator.next()),
+        // A generator queues these calls behind a `next` that waits, so they close first.
+        return(value) {
+            close();
+            return generator.return(value);
+        },
+        throw(error) {
+            close();
+            return generator.throw(error);
+        },
+        async [Symbol.asyncDispose]() {
+            await this.return();
+        },
+        [Symbol.asyncIterator]() {
+            return this;
+        },
+    };
 }
 class Subscription {
     #session;
@@ -46,16 +88,16 @@ class Subscription {
     #signal;
     /** The time in which a server must respond, and then send its first message. */
     #timeoutMs;
-    /** The servers that the subscription has left because they were isolated. */
-    #isolated = new Set();
+    /** The server that the session had when the subscription last looked. */
+    #home;
     #cursor;
     /** The token in the last cursor, which the next one replaces in the session. */
     #token = "";
     /** The connection state that was last reported to the consumer. */
     #isConnected = true;
-    /** The failures since the last message. */
+    /** The failures since a connection last worked. */
     #failures;
-    /** The number of failovers since the last message. */
+    /** The number of failovers since then. */
     #moves = 0;
     constructor(session, { since, ...selection }, purpose, signal) {
         this.#session = session;
@@ -63,43 +105,59 @@ class Subscription {
         this.#purpose = purpose;
         this.#signal = signal;
         this.#timeoutMs = Math.min(session.timeoutPerServerMs, IDLE_TIMEOUT_MS);
+        this.#home = session.server;
         this.#cursor = since ?? null;
         this.#failures = new Failures(session.cluster.servers);
+        if (!session.cluster.isStore && selection.query)
+            session.probeQuery = selection.query;
     }
     async *run() {
         const signal = this.#signal;
-        let server = this.#session.chooseServer();
+        let server = this.#home;
         while (!signal.aborted) {
+            if (this.#session.chooseServer() !== this.#home) {
+                this.#home = this.#session.server;
+                server = this.#home;
+            }
             const attempt = new Attempt(this.#session, server, { timeoutMs: this.#timeoutMs, signal });
+            const connection = { attempt, isIsolated: false, hasWorked: false };
             try {
-                yield* this.#readUntilIsolated(attempt);
-                this.#isolated.add(server);
+                yield* this.#readUntilSessionMoves(connection);
             }
             catch (error) {
                 if (signal.aborted)
                     return;
                 if (!(error instanceof ChinwagError))
                     throw error;
+                // The move of the session has closed the connection, or has made its failure irrelevant.
+                if (this.#session.server !== this.#home && !this.#session.loss)
+                    continue;
                 await this.#onFailure(attempt, error);
                 yield* this.#report({ kind: "disconnected", reason: error.message });
+                server = await this.#nextServer(connection);
             }
-            server = await this.#nextServer(server);
         }
     }
-    async *#readUntilIsolated(attempt) {
+    async *#readUntilSessionMoves(connection) {
+        const { attempt } = connection;
         const { server } = attempt;
-        const stayMs = this.#isolated.has(server) ? ISOLATED_STAY_MS : 0;
-        const mayLeaveAt = this.#session.cluster.servers.length === 1 ? Infinity : now() + stayMs;
         for await (const { name, data } of this.#connect(attempt)) {
             this.#session.throwIfLost();
             this.#failures.forget(server);
             if (name === "message") {
-                yield await this.#onMessage(attempt, data);
+                if (!(await this.#accept(attempt, data)))
+                    return;
+                yield* this.#onProgress(connection);
+                yield data;
             }
             else if (name === "connected") {
-                yield* this.#report({ kind: "connected" });
+                connection.isIsolated = false;
+                yield* this.#onProgress(connection);
             }
             else if (name === "isolated") {
+                connection.isIsolated = true;
+                connection.hasWorked = true;
+                void this.#searchWhileIsolated(connection);
                 yield* this.#report({ kind: "disconnected", reason: `${server.url} has no contact with a quorum` });
             }
             else if (name === "failed") {
@@ -108,11 +166,9 @@ class Subscription {
                     await attempt.checkTimeline(undefined);
                 throw errorOf(problem, false);
             }
-            if (!this.#isConnected && now() >= mayLeaveAt)
-                return;
         }
     }
-    /** Yields `connected` and then the events of one connection, and throws when that ends. */
+    /** Yields the events of one connection, and throws when that ends. */
     async *#connect(attempt) {
         const { server, scope } = attempt;
         const { cluster } = this.#session;
@@ -120,6 +176,12 @@ class Subscription {
         // The consumer of a closed watch may never resume this generator, so the scope does all cleaning up.
         cluster.activeCalls++;
         scope.onClose(() => cluster.activeCalls--);
+        // Without a cursor, a load is in progress, and would start over at another server.
+        const closeIfLeft = () => {
+            if (this.#cursor && this.#session.server !== server)
+                scope.close();
+        };
+        scope.onClose(this.#session.onMove(closeIfLeft));
         try {
             await attempt.reserveConnection(this.#purpose);
             const stopMonitoring = cluster.closeOnSilence(server, this.#failures.stallTimeoutMs(server), scope);
@@ -129,12 +191,18 @@ class Subscription {
             const { response } = await attempt.get(`/v1/watch?${parameters}`, tokens, { isStreamed: true });
             scope.closeAfter(Infinity);
             stopMonitoring();
-            cluster.closeOnSilence(server, WATCH_STALL_TIMEOUT_MS, scope);
-            yield { name: "connected" };
+            cluster.closeOnSilence(server, WATCH_STALL_TIMEOUT_MS + 2 * server.roundTripMs, scope);
+            if (server !== this.#home)
+                await this.#takeSessionTo(server);
+            const events = eventsOf(response, attempt);
+            const first = events.next();
+            if (since && !(await within(SETTLE_MS, first)))
+                yield { name: "connected" };
             // A replica that lacks updates of the session sends only heartbeats, so the first message has a
             // deadline.
             let firstMessageBy = since ? Infinity : now() + this.#timeoutMs;
-            for await (const event of eventsOf(response, attempt)) {
+            for (let next = await first; !next.done; next = await events.next()) {
+                const event = next.value;
                 if (event.name === "comment" && now() > firstMessageBy)
                     break;
                 if (event.name === "message")
@@ -147,23 +215,57 @@ class Subscription {
             scope.close();
         }
     }
-    async #onMessage(attempt, message) {
-        const { cursor } = message;
-        if (cursor)
-            await attempt.checkTimeline(cursor);
-        // Move the session to this server too, because it will depend on the updates in this message, which the
-        // previous server may never get.
-        if (this.#moves > 0)
-            this.#session.moveTo(attempt.server, this.#failures);
-        this.#moves = 0;
-        this.#failures = new Failures(this.#session.cluster.servers);
-        this.#cursor = cursor;
+    /** Moves the session from the server that has failed the subscription, unless it needs that server. */
+    async #takeSessionTo(server) {
+        const session = this.#session;
+        const home = this.#home;
+        // Without its server, the session is lost anyway if no other one has its updates.
+        if (session.seen.size > 0 && !home.isGone) {
+            const limits = { timeoutMs: CHECK_TIMEOUT_MS + server.allowanceMs, signal: this.#signal };
+            try {
+                await session.fork().probeAt(server, limits);
+            }
+            catch (error) {
+                // With the server's own code, this refusal could end a session whose server is only restarting.
+                const message = `the session cannot follow its watch: ${error.message}`;
+                if (session.server === home)
+                    throw new UnavailableError("timeout", message);
+            }
+        }
+        const isUnreachable = home.isSilent || isConnectionFailure(this.#failures.lastError(home));
+        session.leave(home, server, { mayRelapse: !isUnreachable });
+        this.#home = server;
+    }
+    /** Lets the session look for a better server in the background, while the events continue. */
+    async #searchWhileIsolated(connection) {
+        const { server, scope } = connection.attempt;
+        const closed = new AbortController();
+        scope.onClose(() => closed.abort());
+        while (connection.isIsolated && !scope.isClosed) {
+            await this.#session.leaveIsolated(server, closed.signal);
+            await sleep(SEARCH_PAUSE_MS, closed.signal).catch(() => { });
+        }
+    }
+    /** Advances the cursor and the session to a message. Returns false if the session has left its server. */
+    async #accept(attempt, { cursor }) {
         if (cursor) {
+            await attempt.checkTimeline(cursor);
+            if (this.#session.server !== attempt.server)
+                return false;
             const [token] = cursor.split("-");
             this.#session.adopt(token, [this.#token]);
             this.#token = token;
         }
-        return message;
+        this.#cursor = cursor;
+        return true;
+    }
+    /** Forgets the earlier failures, whose backoff would otherwise delay the next failover. */
+    *#onProgress(connection) {
+        this.#moves = 0;
+        this.#failures = new Failures(this.#session.cluster.servers);
+        connection.hasWorked = true;
+        if (!connection.isIsolated)
+            yield* this.#report({ kind: "connected" });
     }
     /** Records an error, and throws if no server can continue the subscription. */
     async #onFailure(attempt, error) {
@@ -184,14 +286,18 @@ class Subscription {
             yield contact;
     }
     /** Pauses, and returns the next server that has not asked for a longer pause. */
-    async #nextServer(last) {
+    async #nextServer({ attempt, hasWorked }) {
         const { cluster } = this.#session;
-        let server = last;
+        let { server } = attempt;
+        // The end of a working connection is no reason to move the session, because a proxy can cause it.
+        let mayBeHealthy = hasWorked && isConnectionFailure(this.#failures.lastError(server)) && !server.isSilent;
         do {
             const rounds = this.#moves / cluster.servers.length;
             const pauseMs = Math.min(RETRY_PAUSE_MS * (1 + rounds), RECONNECT_PAUSE_MS_MAX);
             await sleep(pauseMs * (0.5 + Math.random() / 2), this.#signal).catch(() => { });
-            server = cluster.after(server);
+            if (!mayBeHealthy)
+                server = cluster.after(server);
+            mayBeHealthy = false;
             this.#moves++;
         } while (now() < this.#failures.retryAt(server) && !this.#signal.aborted && !this.#session.loss);
         return server;

@@ -8,7 +8,7 @@ import type { Purpose } from "./pool.js";
 import { errorOf, hasCode, isConnectionFailure, maySucceedElsewhere, type Problem } from "./problems.js";
 import { CHECK_TIMEOUT_MS, type Server, STALL_TIMEOUT_MS } from "./server.js";
 import type { Session } from "./session.js";
-import { now, sleep } from "./time.js";
+import { now, sleep, startTimer } from "./time.js";
 
 /** The first pause before a retry. */
 export const RETRY_PAUSE_MS = 100;
@@ -40,6 +40,8 @@ export interface CallOptions {
   signal?: AbortSignal;
   /** The first server to try. The default is that of the session. */
   server?: Server;
+  /** Gives each server the whole timeout instead of a share, because other calls try the other servers. */
+  isPatient?: boolean;
   /**
    * Keeps this call from declaring the session lost. Set it if you would swallow `SessionLostError`, so that
    * the next request reports the loss.
@@ -82,6 +84,8 @@ class Call {
   readonly #session: Session;
   readonly #options: CallOptions;
   readonly #first: Server;
+  /** The server of the session when the call began. */
+  readonly #home: Server;
   readonly #began: number;
   readonly #deadline: number;
   /** Each attempt's share of the timeout, so that a server that hangs leaves time for the others. */
@@ -99,9 +103,10 @@ class Call {
     this.#session = session;
     this.#options = options;
     this.#first = server;
+    this.#home = session.server;
     this.#began = began;
     this.#deadline = began + timeoutMs;
-    this.#shareMs = Math.max(timeoutMs / servers.length, RETRY_PAUSE_MS);
+    this.#shareMs = Math.max(options.isPatient ? timeoutMs : timeoutMs / servers.length, RETRY_PAUSE_MS);
     this.#failures = new Failures(servers);
 
     if (session.cluster.isDown) {
@@ -116,10 +121,12 @@ class Call {
     cluster.checkHealth(this.#first);
 
     cluster.activeCalls++;
+    this.#session.callsInFlight++;
     try {
       return await this.#tryServers(request);
     } finally {
       cluster.activeCalls--;
+      this.#session.callsInFlight--;
     }
   }
 
@@ -162,19 +169,18 @@ class Call {
     attempt.mayTakeEffect = this.#mayTakeEffect;
 
     if (this.#returnBy < Infinity) {
-      const timer = setTimeout(
-        () => {
-          if (this.#session.cluster.isDown) attempt.scope.close();
-        },
-        Math.max(this.#returnBy - now(), 0),
-      );
-      attempt.scope.onClose(() => clearTimeout(timer));
+      const timer = startTimer(this.#returnBy - now(), () => {
+        if (this.#session.cluster.isDown) attempt.scope.close();
+      });
+      attempt.scope.onClose(timer.cancel);
     }
     return attempt;
   }
 
   #onAnswer(server: Server): void {
+    // The session now depends on this server, even if the call has begun there, so its watches go there too.
     if (server !== this.#first) this.#session.moveTo(server, this.#failures);
+    else this.#session.leave(this.#home, server, { mayRelapse: true });
     // The next call should already have an alternative.
     if (server.isSlow) this.#session.cluster.checkSlowness();
   }

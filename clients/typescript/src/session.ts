@@ -11,7 +11,7 @@ import { type ChinwagError, SessionLostError } from "./errors.js";
 import type { Failures } from "./failures.js";
 import { errorOf, hasCode } from "./problems.js";
 import { EMPTY_READ, type Probe, type Server } from "./server.js";
-import { now } from "./time.js";
+import { now, sleep } from "./time.js";
 
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
 const TOKENS_MAX = 32;
@@ -22,12 +22,28 @@ const PROBE_MS = 1_000;
 /** The pause between two probes doubles up to this time, if the preferred server hangs again and again. */
 const PROBE_PAUSE_MS_MAX = 60_000;
 
+/** A session stays at an isolated server for this time, after it has found no better one. */
+const ISOLATED_STAY_MS = 5_000;
+
+/** The timeout for asking a server whether it has a quorum. That takes a round of consensus. */
+const QUORUM_CHECK_MS = 5_000;
+
+/** The number of probes with which a search waits for a moment without a call, and the pause between them. */
+const IDLE_TRIES = 20;
+const IDLE_PAUSE_MS = 100;
+
 interface Settings {
   timeoutMs: number;
   /** Makes the session a named one, which never ends. */
   token?: string;
   failFast?: boolean;
   server?: Server;
+}
+
+interface ProbeOptions {
+  timeoutMs: number;
+  fresh?: boolean;
+  signal?: AbortSignal;
 }
 
 /** A session never forgets a token. If it is lost, it fails for good, and a successor takes its place. */
@@ -37,6 +53,13 @@ export class Session {
   readonly isNamed: boolean;
   /** Whether a request waits until its timeout for updates that no reachable server can get. */
   readonly waitsForLostUpdates: boolean;
+  /** The number of calls that have begun and not ended. */
+  callsInFlight = 0;
+  /**
+   * A query that shows whether a server has the session's updates. Only the store knows the default, so a
+   * subscription to another service puts its own query here.
+   */
+  probeQuery = EMPTY_READ;
 
   /**
    * The session's tokens. Each response replaces the tokens that its request carried, so concurrent requests
@@ -52,6 +75,9 @@ export class Session {
 
   /** The server at which a request begins. Only a success elsewhere changes it, never a failure. */
   #server: Server;
+  readonly #moveListeners = new Set<() => void>();
+  /** The earliest start of a search for a server to which the session can go from an isolated one. */
+  #searchAt = -Infinity;
   #probePauseMs = PROBE_MS;
   #probeAt = now() + PROBE_MS;
   #returnedAt = -Infinity;
@@ -67,6 +93,11 @@ export class Session {
 
   get seen(): ReadonlySet<string> {
     return this.#seen;
+  }
+
+  /** The server at which requests begin. The watches of the session follow it. */
+  get server(): Server {
+    return this.#server;
   }
 
   /** All tokens as one text. */
@@ -85,7 +116,8 @@ export class Session {
 
   /** Returns a named session that continues from here on its own. */
   fork(): Session {
-    return new Session(this.cluster, { timeoutMs: this.timeoutMs, token: this.token, server: this.#server });
+    const settings = { timeoutMs: this.timeoutMs, token: this.token, server: this.#server };
+    return Object.assign(new Session(this.cluster, settings), { probeQuery: this.probeQuery });
   }
 
   /** Returns the tokens for a request. If they are too many, the server first merges them. */
@@ -167,22 +199,67 @@ export class Session {
    */
   chooseServer(): Server {
     this.cluster.checkSlowness();
-    this.#server = this.cluster.insteadOf(this.#server);
+    this.#setServer(this.cluster.insteadOf(this.#server));
     return this.#server;
+  }
+
+  /** Calls `listener` whenever the session changes its server. Returns a function that removes it. */
+  onMove(listener: () => void): () => void {
+    this.#moveListeners.add(listener);
+    return () => this.#moveListeners.delete(listener);
   }
 
   /** Makes later requests begin at another server, after these failures. */
   moveTo(server: Server, failures: Failures): void {
     const old = this.#server;
-    this.#server = server;
-    if (old !== this.cluster.preferred || old === server) return;
-
-    // Back off if the server keeps answering probes while its requests hang, because each return to it then
-    // costs a timeout.
     const hasHung = hasCode(failures.lastError(old), "timeout", "outcome_unknown") && !old.isSilent;
-    const hasRelapsed = hasHung && now() < this.#returnedAt + PROBE_PAUSE_MS_MAX;
+    this.leave(old, server, { mayRelapse: hasHung });
+  }
+
+  /**
+   * Goes to another server, unless the session has left `old` meanwhile.
+   *
+   * `mayRelapse` says that `old` answers probes in spite of its fault. If it fails again after a return, the
+   * probes back off, because each return costs a timeout or interrupts the watches.
+   */
+  leave(old: Server, server: Server, { mayRelapse }: { mayRelapse: boolean }): void {
+    if (old !== this.#server || old === server) return;
+
+    this.#setServer(server);
+    if (old !== this.cluster.preferred) return;
+
+    const hasRelapsed = mayRelapse && now() < this.#returnedAt + PROBE_PAUSE_MS_MAX;
     this.#probePauseMs = hasRelapsed ? Math.min(2 * this.#probePauseMs, PROBE_PAUSE_MS_MAX) : PROBE_MS;
     this.#probeAt = now() + this.#probePauseMs;
+  }
+
+  /** Goes from an isolated server to another one that has the session's updates. Call this repeatedly. */
+  async leaveIsolated(isolated: Server, signal: AbortSignal): Promise<void> {
+    if (now() < this.#searchAt) return;
+
+    this.#searchAt = Infinity;
+    for (const server of this.cluster.servers) {
+      if (server === isolated || this.#server !== isolated) continue;
+      // A failure means that this server is no better.
+      await this.#moveWhenIdle(isolated, server, signal).catch(() => {});
+    }
+    this.#searchAt = signal.aborted ? -Infinity : now() + ISOLATED_STAY_MS;
+  }
+
+  /** Resolves when a server has all updates of the session, and adopts its token. Use it with a fork. */
+  async probeAt(server: Server, { fresh, ...limits }: ProbeOptions): Promise<void> {
+    const attempt = new Attempt(this, server, limits);
+    try {
+      await attempt.reserveConnection(fresh ? "ordered requests" : "causal requests");
+      const tokens = await this.tokensFor(attempt);
+      const headers = sessionHeaders(tokens);
+      if (fresh) headers["Chinwag-Fresh"] = "true";
+
+      const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body: this.probeQuery });
+      attempt.accept(reply, tokens);
+    } finally {
+      attempt.scope.close();
+    }
   }
 
   /** Tries in the background to return to the preferred server. An idle client sends no probes. */
@@ -198,26 +275,49 @@ export class Session {
     // The probes of many sessions must not displace the calls at a busy server.
     if (server.pool("causal requests").isFull) return;
 
-    const copy = this.fork();
-    const attempt = new Attempt(copy, server, { timeoutMs: PROBE_MS });
     try {
-      await attempt.reserveConnection("causal requests");
-      const tokens = await copy.tokensFor(attempt);
-      const headers = sessionHeaders(tokens);
-      const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body: EMPTY_READ });
-      attempt.accept(reply, tokens);
+      await this.fork().probeAt(server, { timeoutMs: PROBE_MS });
     } catch (error) {
       // Only the store knows this query, but the refusal of another service shows that its server runs.
       if (!hasCode(error, "invalid_request")) return;
-    } finally {
-      attempt.scope.close();
     }
 
     // The response to the probe can be the first one that says so.
     if (server.isSlow) return;
 
-    this.#server = server;
+    this.#setServer(server);
     this.#returnedAt = now();
+  }
+
+  async #moveWhenIdle(isolated: Server, server: Server, signal: AbortSignal): Promise<void> {
+    const fork = this.fork();
+
+    for (let tries = 0; tries < IDLE_TRIES && this.#server === isolated; tries++) {
+      const probed = new Set(this.#seen);
+      for (const token of probed) fork.#seen.add(token);
+
+      // A fresh read shows that the server has a quorum. Its token also keeps the session from returning
+      // before the cut has healed. A service other than the store may have no fresh reads.
+      const fresh = tries === 0 && this.cluster.isStore;
+      await fork.probeAt(server, { timeoutMs: QUORUM_CHECK_MS, fresh, signal });
+
+      // If a call has ended since the probe or is in flight, only the isolated server may have its update.
+      const isIdle = this.callsInFlight === 0 && [...this.#seen].every((token) => probed.has(token));
+      if (isIdle && this.#server === isolated) {
+        this.#seen.clear();
+        for (const token of fork.#seen) this.#seen.add(token);
+        this.leave(isolated, server, { mayRelapse: true });
+        return;
+      }
+      await sleep(IDLE_PAUSE_MS, signal);
+    }
+  }
+
+  #setServer(server: Server): void {
+    if (server === this.#server) return;
+
+    this.#server = server;
+    for (const listener of [...this.#moveListeners]) listener();
   }
 
   /**
