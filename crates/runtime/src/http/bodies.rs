@@ -1,7 +1,7 @@
 //! The JSON of responses and events. `description.rs` derives their schemas from `Deserialize`, and
 //! `problem.rs` has the errors.
 //!
-//! A *watch* is a subscription over HTTP (`watch.rs`).
+//! A *watch* is a subscription over HTTP (`watch/`).
 
 use chinwag_node::wire::{self, NotificationKind};
 use chinwag_proto::causal::RequestId;

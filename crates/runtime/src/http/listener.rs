@@ -301,7 +301,7 @@ fn has_client_closed(_: &TcpStream) -> bool {
     false
 }
 
-/// Cuts off a streaming body (see `watch.rs`) when the server closes, because such a body never ends by
+/// Cuts off a streaming body (see `watch/`) when the server closes, because such a body never ends by
 /// itself.
 fn end_stream_at_close(body: Body, closing: &Closing) -> Body {
     if body.size_hint().exact().is_some() {

@@ -271,7 +271,7 @@ fn charge_head(
 }
 
 /// Charges a large response to the memory quota, unless that has been done. `reserved` is the memory that the
-/// request holds already. An event stream (`watch_memory.rs`) charges each of its events instead.
+/// request holds already. An event stream (`watch/memory.rs`) charges each of its events instead.
 ///
 /// If the quota is exhausted, it drops the response, and fails with its size in bytes.
 pub async fn charge_response(

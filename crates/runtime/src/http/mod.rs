@@ -9,9 +9,9 @@
 //!
 //! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`.
 //! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `quota.rs`.
-//! - Handlers: `routes.rs`, `store.rs`, `watch.rs` (with its steps in `watch_*.rs`).
+//! - Handlers: `routes.rs`, `store.rs`, `watch/`.
 //! - Health: `readiness.rs`, `local_replica.rs`.
-//! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`, `unreachable.rs`.
+//! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`, `cookies.rs`, `unreachable.rs`.
 //! - Request headers: `idempotency.rs`, `preconditions.rs`, `versions.rs`, `strict.rs`.
 //! - Responses: `bodies.rs`, `problem.rs` (errors), `description.rs` (OpenAPI).
 //! - Web pages: `pages.rs` (monitoring), `data_page/` (the key browser).
@@ -44,12 +44,6 @@ mod strict;
 mod unreachable;
 mod versions;
 mod watch;
-mod watch_events;
-mod watch_memory;
-mod watch_parameters;
-mod watch_rights;
-mod watch_source;
-mod watch_start;
 
 pub use access::Tokens;
 pub use api::Api;

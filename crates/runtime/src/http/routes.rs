@@ -17,8 +17,7 @@ use crate::http::{
     sessions::{Api, KEY_OVERHEAD_BYTES, Session, Sessions},
     store, strict,
     versions::{self, ClientVersion, SERVICE_VERSION},
-    watch::watch,
-    watch_source::LocalSubscriptions,
+    watch::{source::LocalSubscriptions, watch},
 };
 use axum::{
     Extension, Router,

@@ -1,7 +1,7 @@
 //! Tests watches, which deliver changes as server-sent events.
 
 use super::common::{Cluster, begin, open_to_all, read_until};
-use crate::http::watch_events::End;
+use crate::http::watch::events::End;
 use chinwag_node::client::ClientError;
 use chinwag_proto::Refusal;
 use chinwag_service::store::Store;

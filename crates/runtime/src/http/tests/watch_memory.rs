@@ -9,7 +9,7 @@ use crate::{
         quota::Permit,
         routes::routes,
         sessions::Sessions,
-        watch_memory::{Encoded, EventEncoder, SharedEvents},
+        watch::memory::{Encoded, EventEncoder, SharedEvents},
     },
     telemetry::ApiMetrics,
 };

@@ -1,5 +1,5 @@
-//! Charges the query and the events of a watch to its access token. `quota.rs` keeps the accounts, and
-//! `watch_events.rs` writes the events.
+//! Charges the query and the events of a watch to its access token. `http/quota.rs` keeps the accounts, and
+//! `events.rs` writes the events.
 
 use crate::http::{
     connections::lock,
@@ -7,7 +7,7 @@ use crate::http::{
     quota::Permit,
     routes::ANSWER_COPIES,
     sessions::{KEY_OVERHEAD_BYTES, Sessions},
-    watch_events::{End, EventCache, encode_event},
+    watch::events::{End, EventCache, encode_event},
 };
 use axum::body::Bytes;
 use chinwag_node::{

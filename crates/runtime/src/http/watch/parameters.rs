@@ -1,4 +1,4 @@
-//! Reads the parameters of a watch. `watch_start.rs` interprets the cursor in `since`.
+//! Reads the parameters of a watch. `start.rs` interprets the cursor in `since`.
 
 use crate::http::{
     problem::Problem,

@@ -1,4 +1,4 @@
-//! Writes the notifications of a watch, and its end, as server-sent events. `watch_memory.rs` charges them to
+//! Writes the notifications of a watch, and its end, as server-sent events. `memory.rs` charges them to
 //! the client.
 
 use crate::http::{

@@ -1,9 +1,9 @@
-//! The subscription behind a watch, at the replica in this process or over the network. `watch_events.rs`
+//! The subscription behind a watch, at the replica in this process or over the network. `events.rs`
 //! writes its notifications.
 
 use crate::{
     client::AsyncConnection,
-    http::{problem::Problem, sessions::Sessions, watch_memory::SharedEvents},
+    http::{problem::Problem, sessions::Sessions, watch::memory::SharedEvents},
 };
 use axum::http::StatusCode;
 use chinwag_node::{

@@ -3,16 +3,23 @@
 //!
 //! | File | Responsibility |
 //! |---|---|
-//! | `watch_parameters.rs` | reads the query from the parameters |
-//! | `watch_start.rs` | chooses the point from which the watch starts, and checks it |
-//! | `watch_source.rs` | subscribes, in this process or over the network |
-//! | `watch_rights.rs` | keeps from the client what it may not read |
-//! | `watch_memory.rs` | charges the query and the events to the access token |
-//! | `watch_events.rs` | writes the events |
+//! | `parameters.rs` | reads the query from the parameters |
+//! | `start.rs` | chooses the point from which the watch starts, and checks it |
+//! | `source.rs` | subscribes, in this process or over the network |
+//! | `rights.rs` | keeps from the client what it may not read |
+//! | `memory.rs` | charges the query and the events to the access token |
+//! | `events.rs` | writes the events |
 //!
 //! Each event has a *cursor*, from which a client can resume. The events come from the replica
 //! in this process, or over the network if this is a *gateway*, which has no replica. A replica is *isolated*
 //! while it has no contact with a quorum, so that its answers may be stale.
+
+pub(super) mod events;
+pub(super) mod memory;
+mod parameters;
+mod rights;
+pub(super) mod source;
+mod start;
 
 use crate::{
     http::{
@@ -22,12 +29,6 @@ use crate::{
         quota::Permit,
         sessions::{Api, Sessions},
         versions::ClientVersion,
-        watch_events::{End, KEEP_ALIVE},
-        watch_memory::{Encoded, EventEncoder, memory_of_query, wait_for_memory},
-        watch_parameters::{Parameters, parse_query, take_since},
-        watch_rights::{filter_readable, prefixes_of},
-        watch_source::{LocalSubscriptions, Source},
-        watch_start::choose_start,
     },
     telemetry::OpenWatch,
 };
@@ -44,7 +45,13 @@ use chinwag_node::{
     wire::{MESSAGE_BYTES_MAX, Notification, NotificationKind, Since},
 };
 use chinwag_proto::service::Service;
+use events::{End, KEEP_ALIVE};
 use futures_util::{StreamExt, stream::unfold};
+use memory::{Encoded, EventEncoder, memory_of_query, wait_for_memory};
+use parameters::{Parameters, parse_query, take_since};
+use rights::{filter_readable, prefixes_of};
+use source::{LocalSubscriptions, Source};
+use start::choose_start;
 use std::{sync::Arc, time::Duration};
 use tokio::time::timeout;
 use tracing::debug;

@@ -1,4 +1,4 @@
-//! Chooses the point from which a watch starts, and checks it. `watch_source.rs` subscribes from there.
+//! Chooses the point from which a watch starts, and checks it. `source.rs` subscribes from there.
 
 use crate::http::{
     access::Rights,

@@ -1,4 +1,4 @@
-//! Keeps a watch from showing what its client may not read. `access.rs` defines the rights.
+//! Keeps a watch from showing what its client may not read. `http/access.rs` defines the rights.
 
 use crate::http::{
     access::{Rights, Tokens},
