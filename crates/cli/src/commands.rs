@@ -101,7 +101,7 @@ commands! {
     /// Make a backup from the readable rows of damaged data directories.
     #[command(after_help = salvage::ABOUT)]
     Salvage(salvage::SalvageArgs) => salvage::salvage;
-    /// Stop the command of `lock` when its lease ends.
+    /// Run the job of `lock`, and stop it when the lease ends.
     #[command(hide = true)]
     LeaseGuardian(lock::GuardianArgs) => lock::guard;
     /// Print completions for a shell.

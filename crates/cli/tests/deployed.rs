@@ -15,6 +15,7 @@ mod end_to_end;
 mod failures;
 mod help;
 mod live;
+mod lock;
 mod members;
 mod observability;
 mod operating;

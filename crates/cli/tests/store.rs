@@ -84,10 +84,6 @@ fn child_that_ignores_sigterm_ends_before_the_next_holder_begins() {
         let mut command = cluster.command(&["lock", "--ttl", "4s", key, "--"]);
         command.args(wrapper).args(["sh", "-c", child]).arg(cluster.file(key));
         let (first, _) = Process::spawn_json(&mut command);
-        // Wait until the holder sleeps. By then it has registered the command with its guardian, the process
-        // that stops the command if the holder dies.
-        let state = || std::fs::read_to_string(format!("/proc/{}/stat", first.id())).unwrap();
-        wait_until("the holder sleeps", || state().contains(") S "));
 
         first.signal(signal);
 
