@@ -19,7 +19,7 @@ import urllib.request
 from pathlib import Path
 
 from chromium import TIMEOUT, Chromium, says
-from servers import FULL_TOKEN, LIMITED_TOKEN, ROOT, TOKENS, Servers, until
+from servers import FULL_TOKEN, LIMITED_TOKEN, ROOT, Servers, until
 
 sys.path.insert(0, os.path.join(ROOT, "clients", "python"))
 from chinwag import Client, Error
@@ -308,7 +308,7 @@ def deployed_replica_behind_nginx(program, nginx):
             until(lambda: status_of(f"http://{proxy}/db/readyz") == 200)
             return process
 
-        servers.write("tokens.toml", TOKENS)
+        servers.write_tokens("tokens.toml")
         servers.run(program, "keygen", "ring", "--members", "paris")
         os.rename(f"{servers.directory}/ring.paris", f"{servers.directory}/keys.pem")
         servers.run(program, "init", "--config", servers.write("cluster.toml", config))
@@ -459,7 +459,7 @@ def load_balancer(program, nginx, haproxy, page, site):
     with Servers(program) as servers:
         replicas = servers.cluster("--api-origin", site)
         members = [replica["url"].removeprefix("http://") for replica in replicas]
-        servers.write("cluster/tokens.toml", TOKENS)
+        servers.write_tokens("cluster/tokens.toml")
         servers.certificate("members-ca.pem", "members-ca.key")
         servers.certificate("site.pem", "site.pem")
         for number, name in enumerate(NAMES):

@@ -69,6 +69,12 @@ class Servers(ExitStack):
             file.write(text)
         return path
 
+    def write_tokens(self, name: str) -> str:
+        """Writes a token file, which the servers accept only if it is private."""
+        path = self.write(name, TOKENS)
+        os.chmod(path, 0o600)
+        return path
+
     def run(self, *command):
         done = subprocess.run(command, text=True, capture_output=True, timeout=TIMEOUT, cwd=self.directory)
         assert done.returncode == 0, done.stderr
@@ -119,7 +125,7 @@ class Servers(ExitStack):
         log = self.enter_context(tempfile.NamedTemporaryFile("r", dir=self.directory))
         with open(log.name, "a") as output:
             self.start(self.program, "gateway", "--config", self.config, "--listen", "127.0.0.1:0",
-                       "--api-tokens", self.write("tokens.toml", TOKENS), *options, stderr=output)
+                       "--api-tokens", self.write_tokens("tokens.toml"), *options, stderr=output)
         return "http://" + until(lambda: log.seek(0) or re.search(r"127\.0\.0\.1:\d+(?=\D)", log.read()))[0]
 
     def address(self, port=0):

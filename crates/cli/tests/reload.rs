@@ -3,7 +3,7 @@
 
 use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, wait_until};
 use chinwag_node::transport::KeyRole;
-use chinwag_runtime::tls::KeyRing;
+use chinwag_runtime::{disk::replace_file, tls::KeyRing};
 use chinwag_service::store::Store;
 use rustix::process::Signal;
 use std::{
@@ -99,7 +99,7 @@ fn doctor_fails_until_a_broken_file_is_repaired() {
     let mut cluster = Cluster::on_free_ports::<Store>(2).with_keys();
     let api = cluster.config.replicas.pop();
     let tokens = cluster.file("tokens.toml");
-    fs::write(&tokens, "tokens = []").unwrap();
+    replace_file(&tokens, b"tokens = []").unwrap();
     let cluster = cluster.launch::<Store>(|replica| {
         replica.api = api.clone();
         replica.api_tokens = Some(tokens.clone());

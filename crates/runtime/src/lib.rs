@@ -13,6 +13,7 @@
 //! - `disk` has data directories, backup files and the storage engine.
 //! - `settings` fetches a cluster's settings from a running replica.
 //! - `telemetry` has metrics, logs and health checks.
+//! - `shell` quotes the commands that messages recommend.
 
 pub mod client;
 pub mod disk;
@@ -22,5 +23,6 @@ pub mod net;
 pub mod quic;
 pub mod server;
 pub mod settings;
+pub mod shell;
 pub mod telemetry;
 pub mod tls;

@@ -35,6 +35,7 @@ use chinwag_runtime::{
     client::{QuicConnection, SessionFile, SessionFileError},
     http::PrefixEvent,
     net::STOP_POLL,
+    shell::shell_word,
 };
 use chinwag_service::{
     dynamic::erased::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService},
@@ -505,14 +506,6 @@ fn how_to_continue(cursor: &str) -> String {
     }
     // Without `=`, a cursor that begins with a hyphen would count as an option.
     format!("continue with --after={}", shell_word(cursor))
-}
-
-/// Quotes a text so that a shell passes it on unchanged, and a terminal gets no control character.
-fn shell_word(text: &str) -> String {
-    if !text.contains(|c: char| c.is_control() || c == '\'') {
-        return format!("'{text}'");
-    }
-    format!("$'{}'", text.as_bytes().escape_ascii())
 }
 
 /// Returns the cursor for the next page, if the answer is a page of the store's elements and more follow.

@@ -21,7 +21,7 @@ use chinwag_proto::{
     causal::{ReplicaId, Timestamp},
     membership::MemberName,
 };
-use chinwag_runtime::{client::blocking::Client, settings};
+use chinwag_runtime::{client::blocking::Client, disk::replace_file, settings};
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use rustix::process::Signal;
 use serde_json::Value;
@@ -482,7 +482,7 @@ impl Deployment {
             format!("[[tokens]]\nname = 'for /{prefix}'\ntoken = '{token}'\n{rights}\n")
         };
         let tokens = token(FULL_TOKEN, "") + &token(LIMITED_TOKEN, PUBLIC);
-        fs::write(self.path("tokens.toml"), tokens).unwrap();
+        replace_file(&self.path("tokens.toml"), tokens.as_bytes()).unwrap();
         fs::write(self.client_config(), toml_of(&self.config)).unwrap();
     }
 

@@ -1,7 +1,11 @@
 //! Authentication and authorisation. A client needs an access token, or, if the server has no tokens, must
 //! run on the same machine. `credentials.rs` reloads the token file.
 
-use crate::{http::problem::Problem, telemetry::pages::INVALID_TOKENS};
+use crate::{
+    http::problem::Problem,
+    telemetry::pages::INVALID_TOKENS,
+    tls::{Sharing, open_secret},
+};
 use axum::{
     extract::FromRequestParts,
     http::{
@@ -11,14 +15,14 @@ use axum::{
     },
 };
 use chinwag_node::{
-    config::{Origin, from_secret_toml, reject_directory, secret_file_name},
+    config::{Origin, from_secret_toml, secret_file_name},
     protocol::{ErasedOp, ErasedService},
 };
 use chinwag_proto::service::{Keys, Service};
 use chinwag_service::text;
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
-use std::{collections::BTreeMap, fmt, fs, io, net::IpAddr, path::Path, sync::Arc};
+use std::{collections::BTreeMap, fmt, io, net::IpAddr, path::Path, sync::Arc};
 
 /// Minimum number of characters in a token, so that it cannot be guessed.
 pub const TOKEN_LENGTH_MIN: usize = 16;
@@ -97,7 +101,7 @@ pub struct Rights {
 }
 
 impl Tokens {
-    /// Reads and validates a token file. Every error has the kind `InvalidInput`.
+    /// Reads and validates a token file, which must be private. Every error has the kind `InvalidInput`.
     pub fn read(path: &Path) -> io::Result<Self> {
         let problem = |reason: String| {
             io::Error::new(
@@ -105,8 +109,7 @@ impl Tokens {
                 format!("{}: {reason}", secret_file_name(path)),
             )
         };
-        reject_directory(path).map_err(|error| problem(error.to_string()))?;
-        let text = fs::File::open(path)
+        let text = open_secret(path, Sharing::WithGroup)
             .and_then(text::read)
             .map_err(|error| problem(error.to_string()))?;
         Self::parse(&text).map_err(problem)

@@ -4,13 +4,14 @@
 use crate::{
     http::access::{Rights, Tokens},
     telemetry::pages::{INVALID_KEYS, INVALID_TOKENS, Pages},
-    tls::KeyFile,
+    tls::{KeyFile, Sharing, open_secret},
 };
 use chinwag_node::config::{Origin, reject_directory, secret_file_name};
 use chinwag_node::transport::KeyRole;
 use chinwag_service::text;
 use std::{
-    fs, io,
+    fs::File,
+    io::{self, Read},
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -26,7 +27,7 @@ use tokio_rustls::{
         pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
     },
 };
-use tracing::{error, info, warn};
+use tracing::{error, info};
 
 /// The settings of the API.
 #[derive(Clone, Debug, Default)]
@@ -152,27 +153,7 @@ impl Credentials {
 
 fn read_tokens(settings: &Settings) -> io::Result<Option<Arc<Tokens>>> {
     let Some(path) = &settings.tokens else { return Ok(None) };
-    let tokens = Tokens::read(path)?;
-
-    if is_readable_by_all(path) {
-        warn!(
-            "{}: all users of this machine can read the access tokens in this file. Restrict it with \
-             `chmod o-r`",
-            secret_file_name(path)
-        );
-    }
-    Ok(Some(Arc::new(tokens)))
-}
-
-#[cfg(unix)]
-fn is_readable_by_all(path: &Path) -> bool {
-    use std::os::unix::fs::MetadataExt;
-    path.metadata().is_ok_and(|metadata| metadata.mode() & 0o004 != 0)
-}
-
-#[cfg(not(unix))]
-fn is_readable_by_all(_: &Path) -> bool {
-    false
+    Ok(Some(Arc::new(Tokens::read(path)?)))
 }
 
 fn read_tls(settings: &Settings) -> io::Result<Option<TlsAcceptor>> {
@@ -187,11 +168,30 @@ fn invalid(reason: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, reason.into())
 }
 
+/// Reads the file of the certificates, which is a secret only if it also has a private key.
+fn read_certificates(path: &Path) -> io::Result<String> {
+    let text = read_pem(path, reject_directory(path).and_then(|()| File::open(path)))?;
+    if text.contains("PRIVATE KEY-----") {
+        open_secret(path, Sharing::WithGroup).map_err(|error| unreadable(path, &error))?;
+    }
+    Ok(text)
+}
+
+fn read_private_key(path: &Path) -> io::Result<String> {
+    read_pem(path, open_secret(path, Sharing::WithGroup))
+}
+
+fn unreadable(path: &Path, error: &io::Error) -> io::Error {
+    invalid(format!("{}: {error}", secret_file_name(path)))
+}
+
 /// Reads a PEM file. Each line is decoded by itself, because a chain is often several files in a row, and a
 /// comment in another encoding does no harm.
-fn read_pem(path: &Path) -> io::Result<String> {
-    let bytes = reject_directory(path).and_then(|()| fs::read(path));
-    let bytes = bytes.map_err(|error| invalid(format!("{}: {error}", secret_file_name(path))))?;
+fn read_pem(path: &Path, opened: io::Result<File>) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    let read = opened.and_then(|mut file| file.read_to_end(&mut bytes));
+    read.map_err(|error| unreadable(path, &error))?;
+
     let lines = bytes.split_inclusive(|byte| *byte == b'\n');
     Ok(lines.filter_map(|line| text::decode(line).ok()).collect())
 }
@@ -205,10 +205,10 @@ fn tls_acceptor(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
     };
 
     let chain: Result<Vec<_>, _> =
-        CertificateDer::pem_slice_iter(read_pem(certificate)?.as_bytes()).collect();
+        CertificateDer::pem_slice_iter(read_certificates(certificate)?.as_bytes()).collect();
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| lacks(certificate, "certificate"))?;
-    let private = PrivateKeyDer::from_pem_slice(read_pem(key)?.as_bytes())
+    let private = PrivateKeyDer::from_pem_slice(read_private_key(key)?.as_bytes())
         .map_err(|_| lacks(key, "unencrypted private key"))?;
 
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -226,22 +226,4 @@ fn tls_acceptor(certificate: &Path, key: &Path) -> io::Result<TlsAcceptor> {
         invalid(format!("{} and {}: {reason}", certificate.display(), key.display()))
     })?;
     Ok(Arc::new(config).into())
-}
-
-#[cfg(all(test, unix))]
-mod tests {
-    use super::*;
-    use std::{fs::Permissions, os::unix::fs::PermissionsExt};
-
-    #[test]
-    fn group_may_read_tokens_without_a_warning() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-
-        let warns = [0o600, 0o640, 0o644].map(|mode| {
-            file.as_file().set_permissions(Permissions::from_mode(mode)).unwrap();
-            is_readable_by_all(file.path())
-        });
-
-        assert_eq!(warns, [false, false, true]);
-    }
 }

@@ -10,10 +10,10 @@
 //! Rotating a key without downtime takes three rounds over all files: add the new key, make it primary, and
 //! remove the old one. That way, every replica accepts the connections of all others at every step.
 
-use super::Key;
+use super::{Key, Sharing, open_secret};
 use crate::disk::directory::replace_file_with_mode_max;
 use chinwag_node::{
-    config::{from_secret_toml, reject_directory, secret_file_name},
+    config::{from_secret_toml, secret_file_name},
     transport::{KeyRole, SenderKey},
 };
 use chinwag_proto::membership::{KeyId, REVOKED_KEYS_MAX};
@@ -22,7 +22,6 @@ use rcgen::KeyPair;
 use serde::{Deserialize, Serialize};
 use std::{
     fmt,
-    fs::File,
     io::{self, ErrorKind, Read},
     path::{Path, PathBuf},
     sync::LazyLock,
@@ -201,15 +200,7 @@ impl KeyRing {
             kind: e.kind(),
         };
 
-        reject_directory(path).map_err(unreadable)?;
-        let file = File::open(path).map_err(unreadable)?;
-        if let Some(mode) = mode_if_public(&file, path).map_err(unreadable)? {
-            return Err(invalid(format!(
-                "other users can read these keys (mode {mode:03o}): chmod 600 the file, or mount the secret \
-                 with mode 440. If others may have read the keys, replace them"
-            )));
-        }
-
+        let file = open_secret(path, Sharing::OnlyByRoot).map_err(unreadable)?;
         let text = chinwag_service::text::read(file.take(FILE_BYTES_MAX)).map_err(unreadable)?;
         Self::parse(&text).map_err(invalid)
     }
@@ -285,27 +276,4 @@ fn random_key_pair() -> Result<KeyPair, String> {
 fn key_pair(seed: &[u8; 32]) -> KeyPair {
     let prefix = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x04\x22\x04\x20";
     KeyPair::try_from([&prefix[..], seed].concat()).expect("any 32 bytes are a seed")
-}
-
-/// Returns the file's mode if other users have access to it, and `None` if it is private.
-///
-/// Group `root` or the group of the service may read a ring that `root` owns, as for PostgreSQL's keys:
-/// Kubernetes delivers secrets this way. systemd delivers credentials this way too, in a directory that only
-/// the service can enter, and there the owner does not matter.
-#[cfg(unix)]
-fn mode_if_public(file: &File, path: &Path) -> io::Result<Option<u32>> {
-    use std::os::unix::fs::MetadataExt;
-    let metadata = file.metadata()?;
-    let mode = metadata.mode() & 0o777;
-
-    let credentials = std::env::var_os("CREDENTIALS_DIRECTORY");
-    let is_credential = credentials.is_some_and(|directory| path.starts_with(directory));
-    let allowed_group_bits = if metadata.uid() == 0 || is_credential { 0o040 } else { 0 };
-    let is_public = mode & 0o077 & !allowed_group_bits != 0;
-    Ok(is_public.then_some(mode))
-}
-
-#[cfg(not(unix))]
-fn mode_if_public(_: &File, _: &Path) -> io::Result<Option<u32>> {
-    Ok(None)
 }

@@ -1,7 +1,10 @@
 //! Tests the HTTP API's access tokens and TLS.
 
 use super::common::{Cluster, open_to_all};
-use crate::http::{Api, Settings};
+use crate::{
+    disk::replace_file,
+    http::{Api, Settings},
+};
 use chinwag_node::protocol::ServiceVTable;
 use chinwag_service::store::Store;
 use serde_json::json;
@@ -33,7 +36,7 @@ write = ['carts/']
 fn token_gives_rights_by_the_prefix_of_keys() {
     let directory = tempfile::tempdir().unwrap();
     let tokens = directory.path().join("tokens.toml");
-    fs::write(&tokens, TOKENS).unwrap();
+    replace_file(&tokens, TOKENS.as_bytes()).unwrap();
     let cluster = Cluster::start::<Store>(1, &Settings { tokens: Some(tokens), ..open_to_all() });
     let status = |token: &str, what: &str, body: &str| {
         let token = format!("Bearer {token}");
@@ -88,7 +91,7 @@ fn other_machines_need_tokens() {
 
     let directory = tempfile::tempdir().unwrap();
     let tokens = directory.path().join("tokens.toml");
-    fs::write(&tokens, "tokens = [{ name = 'short', token = '1' }]").unwrap();
+    replace_file(&tokens, b"tokens = [{ name = 'short', token = '1' }]").unwrap();
     let refused = serve(Settings { tokens: Some(tokens.clone()), ..everywhere.clone() });
     assert!(
         refused.unwrap_err().to_string().contains("line 1: the token has fewer than 16 characters")
@@ -105,7 +108,7 @@ fn encrypted() -> (Cluster, StreamOwned<ClientConnection, TcpStream>) {
         ["cert.pem", "key.pem"].map(|name| directory.path().join(name));
     let made = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
     fs::write(&certificate, made.cert.pem()).unwrap();
-    fs::write(&private_key, made.signing_key.serialize_pem()).unwrap();
+    replace_file(&private_key, made.signing_key.serialize_pem().as_bytes()).unwrap();
     let settings = Settings {
         certificate: Some(certificate),
         private_key: Some(private_key),

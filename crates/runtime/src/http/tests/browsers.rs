@@ -113,7 +113,7 @@ fn proxy_needs_a_server_with_tokens() {
 fn cookies_are_secure_behind_an_encrypting_proxy() {
     let directory = tempfile::tempdir().unwrap();
     let tokens = directory.path().join("tokens.toml");
-    std::fs::write(&tokens, super::access::TOKENS).unwrap();
+    crate::disk::replace_file(&tokens, super::access::TOKENS.as_bytes()).unwrap();
     let cluster = Cluster::start::<Store>(1, &Settings { tokens: Some(tokens), ..open_to_all() });
     let bearer = ("Authorization", "Bearer 0123456789abcdef");
     let old = cluster.ask(0, "PUT kv/door", &[bearer], "open").cookies.remove(0);

@@ -3,6 +3,7 @@
 
 use super::common::{Cluster, begin, open_to_all, read_until, send, wait_until};
 use crate::{
+    disk::replace_file,
     http::{Settings, Tokens, access::Rights, connections::Connections, credentials::Credentials},
     tls::KeyRing,
 };
@@ -17,6 +18,8 @@ use std::{
     fs,
     io::{BufReader, Read, Write},
     net::TcpStream,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
     pin::pin,
     sync::{Arc, atomic::Ordering},
     time::Duration,
@@ -224,11 +227,75 @@ fn faulty_certificate_keeps_the_old_one_but_no_old_tokens() {
     assert!(!credentials.tokens().unwrap().contains(&old));
 }
 
+/// Returns settings with a token file, a certificate and a private key, and a certificate's file that also
+/// has the key. All are private, and in this directory.
+fn with_all_files(directory: &Path) -> (Settings, PathBuf) {
+    let made = rcgen::generate_simple_self_signed(["localhost".into()]).unwrap();
+    let write = |name, text: &str| {
+        let path = directory.join(name);
+        replace_file(&path, text.as_bytes()).unwrap();
+        path
+    };
+
+    let settings = Settings {
+        tokens: Some(write("ann's tokens", "tokens = []")),
+        certificate: Some(write("certificate", &made.cert.pem())),
+        private_key: Some(write("private key", &made.signing_key.serialize_pem())),
+        ..open_to_all()
+    };
+    (settings, write("both", &(made.cert.pem() + &made.signing_key.serialize_pem())))
+}
+
+fn set_mode(path: &Path, mode: u32) {
+    fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
+}
+
+#[test]
+fn public_secret_is_refused_with_its_repair() {
+    let directory = tempfile::tempdir().unwrap();
+    let (settings, both) = with_all_files(directory.path());
+    set_mode(settings.certificate.as_ref().unwrap(), 0o644);
+    let combined = Settings { certificate: Some(both), ..settings.clone() };
+
+    for (settings, secret) in [
+        (&settings, &settings.tokens),
+        (&settings, &settings.private_key),
+        (&combined, &combined.certificate),
+    ] {
+        let is_accepted = [0o640, 0o660, 0o602, 0o444, 0o644].map(|mode| {
+            set_mode(secret.as_ref().unwrap(), mode);
+            Credentials::read(settings, None).is_ok()
+        });
+        assert_eq!(is_accepted, [true, true, false, false, false], "{secret:?}");
+
+        let error = Credentials::read(settings, None).err().unwrap().to_string();
+        let repair = error.split('`').nth(1).unwrap();
+        std::process::Command::new("bash").args(["-c", repair]).status().unwrap();
+        assert!(Credentials::read(settings, None).is_ok(), "{error}");
+    }
+}
+
+#[test]
+fn reload_takes_no_secret_that_has_become_public() {
+    let directory = tempfile::tempdir().unwrap();
+    let (settings, _) = with_all_files(directory.path());
+    let credentials = Credentials::read(&settings, None).unwrap();
+    let tls = credentials.tls().unwrap();
+
+    set_mode(settings.tokens.as_ref().unwrap(), 0o644);
+    set_mode(settings.private_key.as_ref().unwrap(), 0o644);
+    settings.reload.store(true, Ordering::Relaxed);
+    credentials.reload_if_asked();
+
+    assert!(credentials.tokens().unwrap().is_invalid());
+    assert!(Arc::ptr_eq(tls.config(), credentials.tls().unwrap().config()));
+}
+
 #[test]
 fn error_about_a_file_shows_no_secret() {
     const SECRET: &str = "f00dfeedf00dfeedf00dfeed";
     let file = NamedTempFile::new().unwrap();
-    let errors = |path: &std::path::Path| {
+    let errors = |path: &Path| {
         let some = || Some(path.to_owned());
         let tokens = Settings { tokens: some(), ..open_to_all() };
         let tls = Settings { certificate: some(), private_key: some(), ..open_to_all() };

@@ -1,7 +1,7 @@
 //! Tests the HTTP servers of a [`Server`], and its routers when they are mounted in another program's server.
 
 use super::common::{begin, read_until, send, wait_until};
-use crate::{net::free_addresses, server::Server};
+use crate::{disk::replace_file, net::free_addresses, server::Server};
 use axum::{
     Router,
     body::{Body, to_bytes},
@@ -33,7 +33,7 @@ fn create(settings: &str) -> (Server<Store>, TempDir) {
 
 fn write_token(directory: &TempDir, token: &str) {
     let text = format!("tokens = [{{ name = 'a', token = '{token}', read = [''], write = [''] }}]");
-    fs::write(directory.path().join("tokens"), text).unwrap();
+    replace_file(&directory.path().join("tokens"), text.as_bytes()).unwrap();
 }
 
 /// Runs the replica during a test of its routers, which are mounted below a path with a parameter.
