@@ -3,6 +3,7 @@
 mod common;
 
 mod absences;
+mod accounts;
 mod bench;
 mod changes;
 mod checking;

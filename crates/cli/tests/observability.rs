@@ -316,7 +316,7 @@ fn pages() -> SocketAddr {
     let metrics = Metrics::default();
     let health = Arc::<Health>::default();
     let pages = Pages { metrics, health, clock: SystemClock::default() };
-    let server = serve_monitoring(pages, ([127, 0, 0, 1], 0).into()).unwrap();
+    let server = serve_monitoring(pages, ([127, 0, 0, 1], 0).into(), false).unwrap();
     let at = server.address();
     server.detach();
     at

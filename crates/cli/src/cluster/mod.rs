@@ -58,6 +58,10 @@ const KEY_FILE: &str = "keys.pem";
 /// The extension of the empty marker file that is placed beside the config file of a removed member.
 const LEFT_EXTENSION: &str = "left";
 
+/// The extension of the empty marker file beside the config file of each replica, with which `serve` gives no
+/// data to other accounts. An option would not reach a replica that the user starts again by hand.
+const PRIVATE_EXTENSION: &str = "own-account";
+
 /// How long to wait for the other members to say whether a member that has exited was removed.
 const CLUSTER_VIEW_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -80,8 +84,8 @@ pub struct ClusterArgs {
     /// The directory for config files and data. If it already holds a cluster, that cluster is restarted.
     #[arg(long, default_value = "chinwag-cluster", global = true)]
     dir: PathBuf,
-    /// Serve the HTTP API and the data page, which every user of this machine can then use. Replica 0 gets
-    /// this port, also at later starts, and further replicas the following ones [default: free ports].
+    /// Serve the HTTP API and the data page to your account. Replica 0 gets this port, also at later starts,
+    /// and further replicas the following ones [default: free ports].
     #[arg(long, value_name = "PORT")]
     api: Option<Option<u16>>,
     /// Let web pages of this origin use the HTTP API, such as `http://localhost:3000`. Can be repeated. Only
@@ -89,7 +93,7 @@ pub struct ClusterArgs {
     #[arg(long, value_name = "ORIGIN")]
     api_origin: Vec<Origin>,
     /// Serve a web page on this machine that shows the replicas and their values live, and allow `cut`,
-    /// `delay` and `heal`. Every user of this machine can open it. Implies --api.
+    /// `delay` and `heal`. Implies --api.
     #[arg(long)]
     watch: bool,
     /// Print a JSON object when all processes have started, or when the links have changed.
@@ -112,8 +116,8 @@ impl ClusterArgs {
 
     /// Returns the address at which a replica with this config file serves the API in this run.
     ///
-    /// Without tokens, the API is open to all users of the machine. So an address that this command has once
-    /// chosen counts only if it is wanted again. A bare port is the user's own choice.
+    /// An address that this command has once chosen counts only if it is wanted again, so that no port is
+    /// open without need. A bare port is the user's own choice.
     fn api_address(&self, path: &Path) -> Result<Option<SocketAddr>, CliError> {
         let Some(replica) = read_config(path)?.replica else { return Ok(None) };
         let is_own_choice = replica.api.as_ref().is_some_and(|api| api.parse::<u16>().is_ok());
@@ -144,6 +148,10 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     let stop = stop_flag()?;
     let reload = reload_flag()?;
     let configs = cluster_configs(args)?;
+    for (_, path) in &configs {
+        make_private(path)?;
+    }
+
     let io = CliError::failed;
     let program = std::env::current_exe().map_err(io)?;
     let main = args.dir.join("cluster.toml").canonicalize().map_err(io)?;
@@ -242,7 +250,7 @@ fn print_instructions(
     match api.flatten() {
         Some(at) if service == Store::NAME => println!("Data page and HTTP API: http://{at}/"),
         Some(at) => println!("HTTP API: http://{at}/v1"),
-        None => println!("To serve the HTTP API to all users of this machine, add --api"),
+        None => println!("To serve the HTTP API, add --api"),
     }
     if let Some(at) = watch {
         println!("Live view, which can cut links: http://{at}/");
@@ -336,6 +344,22 @@ fn example_requests(service: &str) -> (&'static str, &'static str) {
 /// Returns whether the replica with this config file has left its cluster.
 fn has_left(config: &Path) -> bool {
     config.with_extension(LEFT_EXTENSION).exists()
+}
+
+/// Returns whether the replica with this config file belongs to `chinwag cluster`, and so serves only the
+/// account that runs it.
+pub fn is_private(config: &Path) -> bool {
+    config.with_extension(PRIVATE_EXTENSION).exists()
+}
+
+fn make_private(config: &Path) -> Result<(), CliError> {
+    if is_private(config) {
+        return Ok(());
+    }
+
+    let marker = config.with_extension(PRIVATE_EXTENSION);
+    replace_file(&marker, b"")
+        .map_err(|error| CliError::usage(format!("{}: {error}", marker.display())))
 }
 
 /// Asks the cluster whether a member was removed. If so, marks it so that later starts skip it, and returns

@@ -51,6 +51,7 @@ pub fn run(args: &GatewayArgs) -> Result<(), CliError> {
         certificate: args.api_certificate.clone(),
         private_key: args.api_private_key.clone(),
         origins: args.api_origin.clone(),
+        is_private: false,
         reload: reload_flag()?,
         pages: None,
     };

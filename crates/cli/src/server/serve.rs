@@ -4,7 +4,10 @@
 //! itself is [`ErasedServer`].
 
 use crate::{
-    CliError, cluster::live, error::exit, logs, read_config, reload_flag, services, stop_flag,
+    CliError,
+    cluster::{self, live},
+    error::exit,
+    logs, read_config, reload_flag, services, stop_flag,
 };
 use chinwag_node::{
     config::{Config, advertise_problem},
@@ -106,6 +109,7 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
         on_status: Some(on_status),
         peers: args.peers.clone(),
         describe_value: if args.show_value { Some(live::value::describe) } else { None },
+        is_private: args.is_private(),
     };
 
     let (source, config) = match &args.config {
@@ -131,6 +135,13 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
 }
 
 impl ReplicaArgs {
+    /// Returns whether the replica keeps its data from the other accounts of this machine. A replica of
+    /// `chinwag cluster` does so even if it is started by hand, unless --api names another API.
+    fn is_private(&self) -> bool {
+        let is_of_local_cluster = self.config.as_deref().is_some_and(cluster::is_private);
+        self.show_value || (is_of_local_cluster && self.api.is_none())
+    }
+
     /// Gets the settings for `--join` or `--follow` from the data directory or from the cluster.
     ///
     /// Also returns the option, which error messages show in place of a file name. Returns `None` if the

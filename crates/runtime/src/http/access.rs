@@ -2,7 +2,7 @@
 //! run on the same machine. `credentials.rs` reloads the token file.
 
 use crate::{
-    http::problem::Problem,
+    http::{listener::OtherAccount, problem::Problem},
     telemetry::pages::INVALID_TOKENS,
     tls::{Sharing, open_secret},
 };
@@ -263,6 +263,13 @@ fn check_address(from: Option<IpAddr>) -> Result<(), Problem> {
         }
     };
     Err(Problem::new(StatusCode::FORBIDDEN, "other_site", reason))
+}
+
+/// Returns the error of a private server for a client that runs under another account.
+pub fn refuse_account(OtherAccount(reason): &OtherAccount) -> Problem {
+    let reason =
+        format!("{reason}. To serve other accounts, name a file of tokens in `api_tokens`");
+    Problem::new(StatusCode::FORBIDDEN, "other_site", reason)
 }
 
 /// Without tokens, refuses the requests of a proxy, because it makes every client look local.

@@ -178,6 +178,7 @@ impl Api {
             send_timeout: SEND_TIMEOUT,
             linger: LINGER,
             credentials: Some(Arc::clone(&self.credentials)),
+            is_private: self.credentials.is_private(),
         };
 
         let runtime = runtime::Builder::new_multi_thread()

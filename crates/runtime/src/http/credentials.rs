@@ -40,6 +40,8 @@ pub struct Settings {
     pub private_key: Option<PathBuf>,
     /// The origins of the web pages that may use the API.
     pub origins: Vec<Origin>,
+    /// Whether an API without tokens serves only the account of this process, and `root`.
+    pub is_private: bool,
     /// The metrics and the readiness of the replica in this process. `None` in a gateway, which runs no
     /// replica.
     pub pages: Option<Pages>,
@@ -107,6 +109,11 @@ impl Credentials {
 
     pub fn reloaded(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.reloaded)
+    }
+
+    /// Returns whether the account of a client decides about its access. Otherwise its token does.
+    pub fn is_private(&self) -> bool {
+        self.settings.is_private && self.settings.tokens.is_none()
     }
 
     pub fn origins(&self) -> &[Origin] {

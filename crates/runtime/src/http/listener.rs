@@ -76,11 +76,24 @@ pub(super) struct Listener {
     pub linger: Duration,
     /// The source of the certificate and the access tokens, for a server that can use them.
     pub credentials: Option<Arc<Credentials>>,
+    /// Whether the requests of other accounts of this machine get the extension [`OtherAccount`].
+    pub is_private: bool,
 }
 
 /// The address of the server on the connection of a request.
 #[derive(Clone, Copy)]
 pub(super) struct LocalAddress(pub SocketAddr);
+
+/// The request extension which says that a private server must give its client no data, with the reason.
+#[derive(Clone)]
+pub(super) struct OtherAccount(pub String);
+
+/// What the requests of a connection get to know about its two ends.
+struct Ends {
+    from: ConnectInfo<SocketAddr>,
+    to: LocalAddress,
+    other_account: Option<OtherAccount>,
+}
 
 /// A running HTTP server. Dropping this value closes its port and its connections.
 #[must_use = "the server stops when this value is dropped"]
@@ -209,7 +222,10 @@ impl Listener {
         closing: Closing,
     ) {
         let Ok(to) = socket.local_addr() else { return };
-        let ends = (ConnectInfo(canonical(from)), LocalAddress(canonical(to)));
+        let (from, to) = (canonical(from), canonical(to));
+        let other_account =
+            if self.is_private { check_account(&socket, from, to).err() } else { None };
+        let ends = Ends { from: ConnectInfo(from), to: LocalAddress(to), other_account };
 
         let _ = socket.set_nodelay(true);
         #[cfg(target_os = "linux")]
@@ -242,13 +258,16 @@ impl Listener {
     async fn serve_requests(
         &self,
         stream: impl AsyncRead + AsyncWrite + Unpin,
-        (from, to): (ConnectInfo<SocketAddr>, LocalAddress),
+        ends: Ends,
         connection: &Arc<Connection>,
         closing: Closing,
     ) -> bool {
         let service = service_fn(|mut request: Request<Incoming>| {
-            request.extensions_mut().insert(from);
-            request.extensions_mut().insert(to);
+            request.extensions_mut().insert(ends.from);
+            request.extensions_mut().insert(ends.to);
+            if let Some(other_account) = &ends.other_account {
+                request.extensions_mut().insert(other_account.clone());
+            }
             request.extensions_mut().insert(Arc::clone(connection));
             self.service
                 .clone()
@@ -285,6 +304,32 @@ impl Listener {
             None => future::pending().await,
         }
     }
+}
+
+/// Checks that the client runs under our own account, or under `root`, which can read its files anyway.
+#[cfg(target_os = "linux")]
+fn check_account(socket: &TcpStream, from: SocketAddr, to: SocketAddr) -> Result<(), OtherAccount> {
+    let own = rustix::process::geteuid().as_raw();
+    // The owner counts only if the connection still exists, because a later one can have the same addresses.
+    let owner =
+        super::socket_owner::owner(from, to).and_then(|owner| socket.peer_addr().and(Ok(owner)));
+
+    let cause = match owner {
+        Ok(owner) if owner == own || owner == 0 => return Ok(()),
+        Ok(owner) => format!("this client runs as user {owner}"),
+        Err(error) => {
+            format!("the system's sock_diag does not name the account of this client: {error}")
+        }
+    };
+    Err(OtherAccount(format!(
+        "`chinwag cluster` serves only the account that runs it, user {own}, and {cause}"
+    )))
+}
+
+/// Admits every client, because only Linux can name the account of a connection.
+#[cfg(not(target_os = "linux"))]
+fn check_account(_: &TcpStream, _: SocketAddr, _: SocketAddr) -> Result<(), OtherAccount> {
+    Ok(())
 }
 
 /// Returns whether the client has closed its side of the connection, even if its request is still unread.
@@ -336,6 +381,7 @@ mod tests {
             send_timeout,
             linger: Duration::ZERO,
             credentials: None,
+            is_private: false,
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         listener.start(socket, runtime).unwrap()

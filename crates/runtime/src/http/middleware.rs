@@ -2,9 +2,9 @@
 //! `sessions.rs` limits the requests in progress.
 
 use crate::http::{
-    access::Rights,
+    access::{Rights, refuse_account},
     connections::Connection,
-    listener::HttpService,
+    listener::{HttpService, OtherAccount},
     local_replica::SLOW,
     problem::{ErrorCode, Problem, is_debug_enabled},
     quota::Permit,
@@ -173,12 +173,15 @@ async fn admit_unless_hanging(State(api): Api, request: Request, next: Next) -> 
 async fn admit(api: &Sessions, mut request: Request, next: Next) -> Response {
     let from = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
     let credentials = api.credentials();
-    let rights = Rights::authenticate(
-        request.headers(),
-        credentials.tokens().as_deref(),
-        credentials.origins(),
-        from,
-    );
+    let rights = match request.extensions().get::<OtherAccount>() {
+        Some(other_account) => Err(refuse_account(other_account)),
+        None => Rights::authenticate(
+            request.headers(),
+            credentials.tokens().as_deref(),
+            credentials.origins(),
+            from,
+        ),
+    };
     request.extensions_mut().insert(rights.clone());
 
     // Some paths need no access token, so refusing an unauthenticated client is left to the route.

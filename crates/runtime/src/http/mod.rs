@@ -7,7 +7,7 @@
 //! There are two kinds of token. An *access token* authenticates a client, and a *session token* records the
 //! updates that the client has seen.
 //!
-//! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`.
+//! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`, `socket_owner.rs`.
 //! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `quota.rs`.
 //! - Handlers: `routes.rs`, `store.rs`, `watch/`.
 //! - Health: `readiness.rs`, `local_replica.rs`.
@@ -39,6 +39,8 @@ mod readiness;
 mod routes;
 mod session_tokens;
 mod sessions;
+#[cfg(target_os = "linux")]
+mod socket_owner;
 mod store;
 mod strict;
 mod unreachable;

@@ -6,7 +6,7 @@
 use crate::{
     http::{
         access::is_proxied,
-        listener::{HttpService, Listener, Listening, LocalAddress},
+        listener::{HttpService, Listener, Listening, LocalAddress, OtherAccount},
     },
     net,
     telemetry::{
@@ -58,11 +58,16 @@ pub struct Request {
     body: Bytes,
 }
 
-/// Serves the metrics and health pages of a replica at this address.
-pub fn serve_monitoring(pages: Pages, address: SocketAddr) -> io::Result<Listening> {
+/// Serves the metrics and health pages of a replica at this address. If it is private, other accounts do
+/// not get `/state`, which is the only page that can have stored data.
+pub fn serve_monitoring(
+    pages: Pages,
+    address: SocketAddr,
+    is_private: bool,
+) -> io::Result<Listening> {
     // These pages never block, so they need no worker thread and work even if none can be spawned.
-    start(net::listen(address)?, move |request| {
-        future::ready(match (request.page(), request.refuse_remote()) {
+    start(net::listen(address)?, is_private, move |request| {
+        future::ready(match (request.page(), request.refuse_stranger()) {
             (Err(refusal), _) | (Ok("/state"), Some(refusal)) => refusal,
             (Ok(path), _) => pages.get(path),
         })
@@ -71,7 +76,8 @@ pub fn serve_monitoring(pages: Pages, address: SocketAddr) -> io::Result<Listeni
 
 /// Serves the metrics of a gateway (an API server without a replica) at this address.
 pub(super) fn serve_api_metrics(metrics: ApiMetrics, address: SocketAddr) -> io::Result<Listening> {
-    start(net::listen(address)?, move |request| {
+    let is_private = false;
+    start(net::listen(address)?, is_private, move |request| {
         future::ready(match request.page() {
             Err(refusal) => refusal,
             Ok("/metrics") => Response::ok(METRICS_MEDIA_TYPE, metrics.text()),
@@ -90,13 +96,15 @@ pub(crate) fn monitoring_router(pages: &Pages) -> Router {
     router
 }
 
-/// Serves on this socket, on threads that end with the process. `respond` may block.
+/// Serves on this socket, on threads that end with the process. `respond` may block, and keeps other
+/// machines and accounts out with [`Request::refuse_stranger`].
 pub fn serve(
     listener: TcpListener,
     respond: impl Fn(&Request) -> Response + Send + Sync + 'static,
 ) -> io::Result<()> {
     let respond = Arc::new(respond);
-    let listening = start(listener, move |request| {
+    let is_private = true;
+    let listening = start(listener, is_private, move |request| {
         let respond = Arc::clone(&respond);
         let work = task::spawn_blocking(move || respond(&request));
         async { work.await.unwrap_or_else(|error| Response::text(500, &error.to_string())) }
@@ -138,8 +146,9 @@ impl Request {
     }
 
     /// Refuses a request that does not come from this machine, or that is not addressed to it. A page of
-    /// another site whose name resolves to 127.0.0.1 (DNS rebinding) sends the name of that site.
-    pub fn refuse_remote(&self) -> Option<Response> {
+    /// another site whose name resolves to 127.0.0.1 (DNS rebinding) sends the name of that site. A private
+    /// server also refuses the other accounts of this machine.
+    pub fn refuse_stranger(&self) -> Option<Response> {
         let ConnectInfo::<SocketAddr>(from) =
             self.head.extensions.get().expect("the listener adds it");
         let LocalAddress(to) = self.head.extensions.get().expect("the listener adds it");
@@ -150,13 +159,18 @@ impl Request {
 
         let reason = "only for this machine, as its loopback address or localhost, with the port and \
                       without a proxy";
-        (!is_ours || !is_loopback || is_proxied(&self.head.headers))
-            .then(|| Response::text(403, reason))
+        if !is_ours || !is_loopback || is_proxied(&self.head.headers) {
+            return Some(Response::text(403, reason));
+        }
+
+        let OtherAccount(reason) = self.head.extensions.get()?;
+        Some(Response::text(403, &format!("{reason}. Open this page under that account")))
     }
 }
 
 fn start<F: Future<Output = Response> + Send + 'static>(
     socket: TcpListener,
+    is_private: bool,
     respond: impl Fn(Request) -> F + Clone + Send + Sync + 'static,
 ) -> io::Result<Listening> {
     let handler = move |request: extract::Request| async move {
@@ -187,6 +201,7 @@ fn start<F: Future<Output = Response> + Send + 'static>(
         send_timeout: TRANSFER_TIMEOUT,
         linger: TRANSFER_TIMEOUT,
         credentials: None,
+        is_private,
     };
     listener.start(socket, runtime::Builder::new_current_thread().enable_all().build()?)
 }

@@ -22,6 +22,8 @@ pub(super) struct HttpServers {
     service: &'static ServiceVTable,
     pages: Pages,
     replica: InProcess,
+    /// Whether other accounts of this machine get no data without a token.
+    is_private: bool,
     /// The API, created on first use. Its port and all routers share this instance, with its sessions and
     /// limits.
     api: Option<Api>,
@@ -36,10 +38,11 @@ impl HttpServers {
         replica: &ReplicaConfig,
         pages: Pages,
         in_process: InProcess,
+        is_private: bool,
     ) -> io::Result<Self> {
         let mut monitoring_port = None;
         if let Some(at) = replica.http_address() {
-            let server = pages::serve_monitoring(pages.clone(), at)
+            let server = pages::serve_monitoring(pages.clone(), at, is_private)
                 .map_err(|error| setting_error(&format!("replica.http_listen: {at}"), &error))?;
             info!(
                 "the health pages are at http://{}/metrics, /healthz and /readyz",
@@ -52,6 +55,7 @@ impl HttpServers {
             service,
             pages,
             replica: in_process,
+            is_private,
             api: None,
             _monitoring_port: monitoring_port,
             api_port: None,
@@ -99,6 +103,7 @@ impl HttpServers {
             certificate: replica.api_certificate.clone(),
             private_key: replica.api_private_key.clone(),
             origins: replica.api_origins.clone(),
+            is_private: self.is_private,
             reload: Arc::clone(reload),
             pages: Some(self.pages.clone()),
         };

@@ -90,9 +90,12 @@ pub struct ServerOptions {
     /// Clients do not learn them.
     #[doc(hidden)]
     pub peers: Vec<SocketAddr>,
-    /// Adds the replica's value to the page `/state`, which every user of this machine can read.
+    /// Adds the replica's value to the page `/state`.
     #[doc(hidden)]
     pub describe_value: Option<DescribeValue>,
+    /// Whether `/state`, and an API without tokens, serve only the account of this process, and `root`.
+    #[doc(hidden)]
+    pub is_private: bool,
 }
 
 impl ErasedServer {
@@ -181,7 +184,8 @@ impl ErasedServer {
         let pages = Pages { metrics, health: Arc::clone(&health), clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
-        let mut http = HttpServers::start(service, replica, pages, transport.in_process())?;
+        let mut http =
+            HttpServers::start(service, replica, pages, transport.in_process(), start.is_private)?;
         #[cfg(not(feature = "http"))]
         drop(pages);
 

@@ -97,6 +97,7 @@ pub fn send_change(dir: &Path, change: &Change) -> Result<Vec<Link>, CliError> {
     };
 
     let clock = SystemClock::default();
+    let mut refusal = None;
     while clock.now() < START_TIMEOUT {
         match send() {
             Some((200, links)) => {
@@ -105,10 +106,16 @@ pub fn send_change(dir: &Path, change: &Change) -> Result<Vec<Link>, CliError> {
                 });
             }
             Some((400, problem)) => return Err(CliError::usage(problem.trim_end())),
-            _ => thread::sleep(RETRY_INTERVAL),
+            // The old address can lead to the cluster of another account, until ours has started.
+            Some((403, problem)) => refusal = Some(problem),
+            _ => {}
         }
+        thread::sleep(RETRY_INTERVAL);
     }
 
+    if let Some(problem) = refusal {
+        return Err(CliError::failed(format!("the live view refuses: {}", problem.trim_end())));
+    }
     let dir = dir.display();
     Err(CliError::failed(format!(
         "no cluster with --watch runs in {dir}. Start `chinwag cluster --watch --dir {dir}`, or name \
@@ -121,7 +128,7 @@ fn read_address(file: &Path) -> Option<SocketAddr> {
 }
 
 fn respond(request: &Request, cluster: &str, cache: &SnapshotCache) -> Response {
-    if let Some(refusal) = request.refuse_remote() {
+    if let Some(refusal) = request.refuse_stranger() {
         return refusal;
     }
     // The path names the cluster, because the address file of a stopped cluster can lead to another one.

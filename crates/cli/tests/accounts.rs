@@ -1,0 +1,107 @@
+//! Tests what another account of the machine gets at the ports of a cluster. Only `root` can run these tests.
+
+use crate::common::{
+    namespaces::may,
+    processes::{Cluster, Process, chinwag, wait_until},
+};
+use chinwag_runtime::{disk::replace_file, net::free_addresses};
+use chinwag_service::store::Store;
+use serde_json::Value;
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+/// The beginnings of a command that runs under this account, and under `nobody`.
+const OWNER: &[&str] = &["env"];
+const OTHER: &[&str] = &["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"];
+
+const TOKEN: &str = "0123456789abcdef";
+
+/// Sends a request such as `GET /state`, with [`TOKEN`], to the server of a URL or an address. Returns the
+/// status code, or an empty text if the port is closed.
+fn status(account: &[&str], at: &str, request: &str) -> String {
+    let at = at.trim_start_matches("http://").split('/').next().unwrap();
+    let headers = format!("Host: {at}\r\nOrigin: http://{at}\r\nAuthorization: Bearer {TOKEN}");
+    let script = r#"exec 3<>"/dev/tcp/${0/://}" && printf %s "$1" >&3 && head -n 1 <&3"#;
+
+    let mut command = Command::new(account[0]);
+    command.args(&account[1..]).args(["bash", "-c", script, at]);
+    let output = command.arg(format!("{request} HTTP/1.1\r\n{headers}\r\n\r\n")).output().unwrap();
+    String::from_utf8_lossy(&output.stdout).split(' ').nth(1).unwrap_or_default().to_owned()
+}
+
+fn start(directory: &Path, options: &[&str]) -> (Process, Value) {
+    let words = ["cluster", "--replicas", "1", "--json", "--dir"];
+    Process::spawn_json(chinwag().args(words).arg(directory).args(options))
+}
+
+#[test]
+fn local_cluster_gives_other_accounts_no_data() {
+    if !may(OTHER, "requests of another account") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (cluster, started) = start(directory.path(), &["--watch", "--read-replicas", "1"]);
+
+    let mut requests = vec![(&started["watch"], "GET /state", "403")];
+    for replica in started["replicas"].as_array().unwrap() {
+        requests.extend([
+            (&replica["api"], "GET /v1/kv", "403"),
+            (&replica["api"], "DELETE /v1/kv/a", "403"),
+            (&replica["api"], "GET /v1/watch?key=a", "403"),
+            (&replica["api"], "GET /readyz", "200"),
+            (&replica["http"], "GET /state", "403"),
+            (&replica["http"], "GET /metrics", "200"),
+        ]);
+    }
+
+    for (at, request, expected) in requests {
+        let at = at.as_str().unwrap();
+        wait_until(request, || status(OWNER, at, request) == "200");
+        assert_eq!(status(OTHER, at, request), expected, "{request} at {at}");
+    }
+    assert!(cluster.terminate().success());
+}
+
+#[test]
+fn replica_started_by_hand_stays_private_until_it_has_tokens() {
+    if !may(OTHER, "requests of another account") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let (cluster, started) = start(directory.path(), &["--api"]);
+    assert!(cluster.terminate().success());
+    let config = directory.path().join("rm0.toml");
+    let api = started["replicas"][0]["api"].as_str().unwrap();
+    let status_for_others = || {
+        let mut command = chinwag();
+        let _replica =
+            Process::spawn(command.args(["serve", "--config"]).arg(&config).stderr(Stdio::null()));
+        wait_until("the API answers", || status(OWNER, api, "GET /v1/kv") == "200");
+        status(OTHER, api, "GET /v1/kv")
+    };
+
+    let without_tokens = status_for_others();
+    let tokens = format!("tokens = [{{ name = 'a', token = '{TOKEN}', read = [''] }}]");
+    replace_file(&directory.path().join("tokens"), tokens.as_bytes()).unwrap();
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, text.replace("[replica]\n", "[replica]\napi_tokens = 'tokens'\n")).unwrap();
+
+    assert_eq!([without_tokens, status_for_others()], ["403", "200"]);
+}
+
+#[test]
+fn api_of_an_operator_serves_all_accounts() {
+    if !may(OTHER, "requests of another account") {
+        return;
+    }
+    let api = free_addresses(1).unwrap()[0].to_string();
+
+    let _cluster = Cluster::on_free_ports::<Store>(1)
+        .launch::<Store>(|replica| replica.api = Some(api.clone()));
+
+    wait_until("the API answers", || status(OWNER, &api, "GET /v1/kv") == "200");
+    assert_eq!(status(OTHER, &api, "GET /v1/kv"), "200");
+}
