@@ -1,7 +1,7 @@
 //! Tests that replica processes detect a diverged value by themselves, and that the operator can replace the
 //! affected member.
 
-use crate::common::processes::{Cluster, wait_until};
+use crate::common::processes::{Cluster, TIMEOUT, wait_until};
 use chinwag_node::{
     config::Config,
     protocol::{ErasedOp, Message, ServiceVTable, Update},
@@ -22,13 +22,15 @@ use std::{
 };
 
 /// Starts three members that have each applied their own amount under the same request identifier. Returns
-/// the cluster and the address of rm1's monitoring pages.
-fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
-    let mut cluster = Cluster::on_free_ports::<Counter>(4);
+/// the cluster and the addresses of rm1's monitoring pages and API.
+fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr, SocketAddr) {
+    let mut cluster = Cluster::on_free_ports::<Counter>(5);
+    let api = cluster.config.replicas.pop().unwrap();
     let pages = cluster.config.replicas.pop().unwrap();
     let mut cluster = cluster.with_keys().launch::<Counter>(|replica| {
         replica.audit_interval_s = 1;
         replica.http_listen = (replica.id == 1).then(|| pages.clone());
+        replica.api = (replica.id == 1).then(|| api.clone());
     });
     for id in 0..3 {
         cluster.terminate(id);
@@ -68,7 +70,7 @@ fn diverged(amounts: [i64; 3]) -> (Cluster, SocketAddr) {
     for id in 0..3 {
         cluster.wait_until_ready::<Counter>(id);
     }
-    (cluster, pages.parse().unwrap())
+    (cluster, pages.parse().unwrap(), api.parse().unwrap())
 }
 
 pub fn page(at: SocketAddr, path: &str) -> String {
@@ -93,8 +95,26 @@ fn expect(cluster: &Cluster, words: &[&str], code: i32, part: &str) {
 }
 
 #[test]
+fn watch_at_a_wrong_member_ends_with_its_cause() {
+    let (_cluster, _, api) = diverged([7, 1_000_000, 7]);
+    let url = format!("http://{api}/v1/watch?query=null");
+    let agent: ureq::Agent = ureq::Agent::config_builder()
+        .http_status_as_error(false)
+        .timeout_global(Some(TIMEOUT))
+        .build()
+        .into();
+    let watch = || agent.get(&url).call().unwrap().body_mut().read_to_string().unwrap();
+
+    // The first watch ends at the audit, and the second begins after it.
+    for events in [watch(), watch()] {
+        let (_, problem) = events.split_once("event: failed\n").expect(&events);
+        assert!(problem.contains(r#""code":"damaged""#), "{events}");
+    }
+}
+
+#[test]
 fn wrong_member_is_found_and_replaced() {
-    let (mut cluster, pages) = diverged([7, 1_000_000, 7]);
+    let (mut cluster, pages, _) = diverged([7, 1_000_000, 7]);
     wait_until("rm1 is not ready", || page(pages, "/readyz").contains("its value differs"));
     assert!(page(pages, "/readyz").starts_with("HTTP/1.1 503"));
     let alarm = "chinwag_peer_value_differs{peer=\"rm0\"} 1";

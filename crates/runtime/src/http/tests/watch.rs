@@ -211,7 +211,7 @@ fn replica_refuses_to_watch_from_unreachable_updates() {
     assert_eq!((reply.status, &reply.body["code"]), (503, &json!("dependency_unreachable")));
 }
 
-/// After the event `failed`, a client would not try another server.
+/// After the event `failed`, a client may give up.
 #[test]
 fn transient_error_only_interrupts_a_watch() {
     let errors = [

@@ -90,8 +90,8 @@ impl EventCache {
 pub enum End {
     /// The client can continue at its cursor, here or at another server.
     Interrupted(String),
-    /// The service has panicked on the query or has another version, or the answer is too large. The client
-    /// must not try again.
+    /// The cause stays, so the client must learn it. Its code says whether another server can help, as for a
+    /// request: one can after `damaged`, but not after `answer_too_large`.
     Failed(Problem),
 }
 
@@ -111,12 +111,11 @@ impl End {
 /// status when it reconnects.
 impl From<ClientError> for End {
     fn from(error: ClientError) -> Self {
-        if matches!(
-            error,
-            ClientError::Refused(Refusal::ServiceFailed | Refusal::OtherVersion { .. })
-                | ClientError::Invalid(_)
-                | ClientError::AnswerTooLarge { .. }
-        ) {
+        let is_lasting = matches!(
+            error.refusal(),
+            Some(Refusal::ServiceFailed | Refusal::Damaged | Refusal::OtherVersion { .. })
+        );
+        if is_lasting || matches!(error, ClientError::Invalid(_) | ClientError::AnswerTooLarge { .. }) {
             Self::Failed(error.into())
         } else {
             Self::Interrupted(error.to_string())
