@@ -97,8 +97,8 @@ impl<S: Service> Gossip<S> {
 /// The reason why a replica refuses a request. The refused transmission has no effect, but an earlier
 /// transmission of the same request may have had one.
 ///
-/// A refusal tells the client what to do. Add no variant, because released clients would drop the whole reply.
-/// A server names a further cause in a packet of its own.
+/// A refusal tells the client what to do. Add no variant, because released clients would drop the whole
+/// reply. A server names a further cause in a packet of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Refusal {
     /// The replica accepts no updates, because it is a read replica, or is leaving or shutting down. Try

@@ -84,15 +84,15 @@ pub enum StoreOp {
         #[serde(default)]
         ttl_ms: Option<u64>,
     },
-    /// Adds an element between two others of a list.
+    /// Adds an element between two others of a list, which must be adjacent.
     PushBetween {
         /// The key of the list.
         key: String,
         /// The new element.
         value: String,
-        /// The place of the new element's predecessor, or `None` to insert at the beginning.
+        /// The place of the new element's predecessor, or `None` if `before` is the first element.
         after: Option<Box<Place>>,
-        /// The place of the new element's successor, or `None` to insert at the end.
+        /// The place of the new element's successor, or `None` if `after` is the last element.
         before: Option<Box<Place>>,
         /// The time after which this write expires, as in [`StoreOp::Write`].
         #[serde(default)]
