@@ -9,7 +9,7 @@ use chinwag_node::{
     replica::{Counters, DropReason, Host, HostConfig, HostError, Input, WAITING_UPDATES_MAX},
     storage::MemoryStorage,
     transport::{Address, KeyRole, SenderKey},
-    wire::{Codec, ConfigurationRequest, IncomingSnapshot, Packet},
+    wire::{Codec, ConfigurationRequest, ExportRequest, ExportStep, IncomingSnapshot, Packet},
 };
 use chinwag_proto::{
     Refusal, Sender,
@@ -132,6 +132,23 @@ fn large_waiting_queries_have_a_total_limit() {
     assert_eq!(waiting_after(&mut host, 70..72, 200), 2, "dropped queries make room");
 }
 
+fn export_request(step: ExportStep) -> Packet {
+    let query = step.has_query().then(|| ErasedQuery::new::<Counter>(()));
+    Packet::ExportRequest(ExportRequest { id: hosts::request(1), step, query })
+}
+
+#[test]
+fn client_cannot_have_another_service_cloned() {
+    let mut host = open(config(0, MEMBERSHIP), MemoryStorage::default(), Duration::ZERO);
+    let request = export_request(ExportStep::Capture { prev: MEMBERSHIP.zero() });
+    let bytes = codec().encode(Sender::FrontEnd(ClientId(1)), &request).unwrap();
+
+    let input = Input::Message { from: hosts::address(9).into(), bytes: &bytes };
+    host.handle(Duration::ZERO, input).unwrap();
+
+    assert_eq!(host.observer::<Counters>().dropped.get(&DropReason::Unexpected), Some(&1));
+}
+
 #[test]
 fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
     use KeyRole::{Client, Member, Operator, ReadReplica};
@@ -154,6 +171,7 @@ fn each_packet_needs_its_role_and_a_key_that_is_not_revoked() {
             &[Client, ReadReplica, Member, Operator],
         ),
         (client, Packet::Message(update), &[Client, Member, Operator]),
+        (client, export_request(ExportStep::Keep), &[Client, ReadReplica, Member, Operator]),
         (client, Packet::BackupRequest(chunk), &[Client, Member, Operator]),
         (read_replica, Packet::SnapshotRequest(chunk), &[ReadReplica, Member, Operator]),
         (peer, Packet::SnapshotRequest(chunk), &[Member, Operator]),

@@ -581,6 +581,8 @@ fn request_packets(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
         query: Vec::new(),
         last_key: None,
     };
+    let step = chinwag_node::wire::ExportStep::Capture { prev: ts.clone() };
+    let export = chinwag_node::wire::ExportRequest { id, step, query: Some(query.clone()) };
     vec![
         with_sender(Message::Update(update.clone())),
         with_sender(Message::Consensus(ConsensusMessage::Forward(update))),
@@ -588,6 +590,7 @@ fn request_packets(id: RequestId, ts: &Timestamp) -> Vec<(Sender, Packet)> {
         with_sender(Message::Query { id, prev: ts.clone(), query }),
         with_sender(Message::QueryReply { id, ts: ts.clone(), answer }),
         (Sender::FrontEnd(CLIENT), Packet::Poll(poll)),
+        (Sender::FrontEnd(CLIENT), Packet::ExportRequest(export)),
         (PEER, Packet::Declined { id, ts: ts.clone(), reason: String::new() }),
     ]
 }

@@ -371,7 +371,7 @@ impl<S: Service> Transport for Socket<S> {
             Packet::Message(Message::Update(_)) => Some(0),
             Packet::Message(Message::Query { .. }) => Some(1),
             Packet::StatusRequest { .. } => Some(2),
-            Packet::Poll(_) | Packet::Relay(_) => None,
+            Packet::Poll(_) | Packet::Relay(_) | Packet::ExportRequest(_) => None,
             other => panic!("a client sends {other:?}"),
         };
         if let Some(kind) = kind {

@@ -9,6 +9,7 @@ mod busy;
 mod client;
 mod clocks;
 mod end_to_end;
+mod exports;
 mod isolation;
 mod large;
 mod leadership;

@@ -423,6 +423,14 @@ impl Session {
         !self.verifier.is_verified() || self.replicas.awaits_probe()
     }
 
+    /// Queues a packet whose reply the caller handles itself. Like a request of the session, it names the
+    /// cluster and the timeline of [`Session::seen`].
+    pub fn send_to(&mut self, replica: ReplicaId, packet: &Packet) {
+        if let Some(to) = self.address_of(replica) {
+            self.send(self.verifier.request_codec(self.setup.codec, self.seen()), to, packet);
+        }
+    }
+
     /// Decodes a reply to a packet that the caller has sent itself, as the operator's tools do. Also returns
     /// the id under which this session knows the sender.
     pub fn decode(&self, from: Address, bytes: &[u8]) -> Option<(ReplicaId, Packet)> {
@@ -757,6 +765,15 @@ impl Session {
     /// Returns the members and the configured read replicas, as far as the replies so far have shown them.
     pub fn known_replicas(&self) -> Vec<KnownReplica> {
         self.replicas.directory().list()
+    }
+
+    /// Returns the replicas to which the session may send a query, the fastest first.
+    pub fn replicas_for_query(&self) -> Vec<ReplicaId> {
+        let directory = self.replicas.directory();
+        let mut contacts: Vec<_> =
+            directory.in_use().filter(|contact| self.replicas.is_on_route(*contact)).collect();
+        contacts.sort_by_key(|contact| self.replicas.cost(*contact));
+        contacts.into_iter().filter_map(|contact| directory.id_of(contact)).collect()
     }
 
     /// Returns the number of replica ids, including unused ones. All [`Session::known_replicas`] have lower

@@ -26,6 +26,7 @@ pub(super) fn permits(key: SenderKey, sender: Sender, packet: &Packet) -> bool {
             packet,
             Packet::Message(Message::Query { .. })
                 | Packet::Poll(_)
+                | Packet::ExportRequest(_)
                 | Packet::StatusRequest { .. }
                 | Packet::LossesRequest
         ),

@@ -25,19 +25,24 @@ impl Host {
     /// Passes a message to the protocol if it is admitted.
     pub(super) fn on_message(&mut self, envelope: Envelope<'_>, message: Message) -> Handled {
         let Some(id) = admission::request_id(&message) else {
-            return self.admit(envelope, message);
+            return self.admit(envelope, message, Self::accept);
         };
 
         debug!(%id, kind = message.kind(), from = %envelope.from.socket, "request received");
-        let dropped = self.admit(envelope, message)?;
+        let dropped = self.admit(envelope, message, Self::accept)?;
         if let Some(reason) = dropped {
             debug!(%id, ?reason, "request dropped without a reply");
         }
         Ok(dropped)
     }
 
-    /// Accepts, refuses or drops a message.
-    fn admit(&mut self, envelope: Envelope<'_>, message: Message) -> Handled {
+    /// Passes a message to `accept`, or refuses or drops it.
+    pub(super) fn admit(
+        &mut self,
+        envelope: Envelope<'_>,
+        message: Message,
+        accept: fn(&mut Self, Envelope<'_>, Message) -> Result<(), HostError>,
+    ) -> Handled {
         let header = envelope.header;
         let sender = header.sender;
         if self.installer.is_repairing() && matches!(sender, Sender::Replica(_)) {
@@ -77,7 +82,7 @@ impl Host {
         };
 
         match self.admission.check(&mut self.cx, &candidate, &self.lifecycle)? {
-            Decision::Accept => self.accept(envelope, message)?,
+            Decision::Accept => accept(self, envelope, message)?,
             Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
             Decision::Hold => self.hold(envelope, message),
             Decision::Drop(reason) => return Ok(Some(reason)),

@@ -14,6 +14,7 @@
 //! | the status of a replica | `status.rs`, `relay.rs`, `link_error.rs`, `conflict.rs` |
 //! | the cluster and its members | `cluster_id.rs`, `names.rs`, `description.rs`, `reconfiguration.rs` |
 //! | read replicas | `read_replicas.rs` |
+//! | exports | `export.rs` |
 //! | comparing the replicas' values | `audit.rs` |
 
 // An `as` cast can change a number silently, which would corrupt the data that this module writes.
@@ -29,6 +30,7 @@ mod conflict;
 pub mod description;
 mod encoding;
 pub(crate) mod error;
+mod export;
 pub(crate) mod fields;
 mod flow;
 mod header;
@@ -66,6 +68,7 @@ pub use codec::Codec;
 pub use conflict::{Conflict, Rejection};
 pub use description::Description;
 pub use error::{DecodeError, EncodeError, StateError};
+pub use export::{CaptureState, ExportRequest, ExportStep};
 pub use fields::COUNT_MAX;
 pub use flow::{Flow, Origins};
 pub use header::{Header, InstanceId};

@@ -9,7 +9,8 @@
 use crate::{
     protocol::ErasedService,
     wire::{
-        DecodeError, Packet, Poll, ReadReplicaAnswer, Reader, Writer, compact, validate::ensure,
+        DecodeError, ExportRequest, Packet, Poll, ReadReplicaAnswer, Reader, Writer, compact,
+        validate::ensure,
     },
 };
 use chinwag_proto::{
@@ -55,6 +56,9 @@ pub(super) fn write(out: &mut Writer, packet: &Packet) {
     if let Packet::Poll(poll) = packet {
         out.put(&poll.last_key);
     }
+    if let Packet::ExportRequest(ExportRequest { query: Some(query), .. }) = packet {
+        out.data(query);
+    }
 }
 
 impl<'a> Outline<'a> {
@@ -97,6 +101,10 @@ impl<'a> Outline<'a> {
             Self::Whole(packet) => match packet.into_owned() {
                 Packet::Poll(poll) => {
                     Packet::Poll(Poll { last_key: attach.context.take()?, ..poll })
+                }
+                Packet::ExportRequest(request) if request.step.has_query() => {
+                    let query = Some(attach.context.query()?);
+                    Packet::ExportRequest(ExportRequest { query, ..request })
                 }
                 packet => packet,
             },

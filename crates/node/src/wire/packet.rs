@@ -6,9 +6,9 @@
 use crate::{
     protocol::Message,
     wire::{
-        AuditMessage, Chunk, ChunkRequest, ConfigurationReply, ConfigurationRequest, Explanation,
-        InstanceId, Poll, ReadReplicaAnswer, ReadReplicaPoll, Rejection, Relay, Status,
-        ValueReport,
+        AuditMessage, CaptureState, Chunk, ChunkRequest, ConfigurationReply, ConfigurationRequest,
+        Explanation, ExportRequest, InstanceId, Poll, ReadReplicaAnswer, ReadReplicaPoll, Rejection, Relay,
+        Status, ValueReport,
     },
 };
 use chinwag_proto::{
@@ -159,6 +159,15 @@ pub enum Packet {
     Stopped,
     /// The cause for which the sender refuses or declines this request or poll in its next packet.
     Explanation(RequestId, Explanation),
+    /// A client asks a replica to capture its value for an export, or reads from that capture.
+    ExportRequest(ExportRequest),
+    /// The reply to such a request, unless it is answered or refused like a query.
+    ExportReply {
+        /// The request.
+        id: RequestId,
+        /// Whether the replica has the capture.
+        state: CaptureState,
+    },
     // The wire format grows by new variants here, because programs drop a packet that they do not know.
     //
     // `outline.rs` encodes the variants with data of the service. The skipped variants must be the last ones,

@@ -95,6 +95,8 @@ fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
         Packet::OtherVersion { .. } => (Kind::ToReplica, "request of another version"),
         Packet::Poll(_) => (Kind::ToReplica, "poll"),
         Packet::PollReply { .. } => (Kind::ToClient, "poll reply"),
+        Packet::ExportRequest(_) => (Kind::Read, "export request"),
+        Packet::ExportReply { .. } => (Kind::ToClient, "export reply"),
         Packet::ReadReplicaAnswer(_) => (Kind::ToPeer, "read replica answer"),
         Packet::StatusRequest { .. } => (Kind::Read, "status request"),
         Packet::ValueRequest { .. } => (Kind::ToReplica, "value request"),

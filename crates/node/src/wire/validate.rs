@@ -6,8 +6,8 @@ use crate::{
     protocol::{Change, ConsensusMessage, Gossip, Message, Proposal, ReadReplicaReply, Update},
     wire::{
         AuditMessage, CHUNK_BYTES_MAX, COUNT_MAX, ConfigurationRequest, DecodeError, ENTRIES_MAX,
-        Header, LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport, Relay,
-        ValueReport, fields::written_entries,
+        ExportStep, Header, LAGS_MAX, LOST_PEERS_MAX, POLL_QUERY_BYTES_MAX, Packet, PeerReport,
+        Relay, ValueReport, fields::written_entries,
     },
 };
 use chinwag_proto::{
@@ -58,6 +58,13 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         Packet::PollReply { id, .. }
         | Packet::AnswerTooLarge { id, .. }
         | Packet::Explanation(id, _) => request(*id, sender),
+        Packet::ExportRequest(export) => {
+            if let ExportStep::Capture { prev } = &mut export.step {
+                timestamp(prev, members)?;
+            }
+            request(export.id, sender)
+        }
+        Packet::ExportReply { id, .. } => request(*id, sender),
         Packet::Declined { id, ts, .. } => request(*id, sender).and(timestamp(ts, members)),
         Packet::Status(_, status)
         | Packet::Relay(Relay::FromPeer(_, status) | Relay::ToClient { status, .. }) => {

@@ -6,10 +6,10 @@ use chinwag_node::{
         Proposal, ServiceVTable, Update,
     },
     wire::{
-        COUNT_MAX, Chunk, ChunkRequest, ClusterId, Codec, ConfigurationReply, ConfigurationRequest,
-        Conflict, Divergence, InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet,
-        PanicReport, PeerLink, PeerReport, Poll, Rejection, Status, TRANSFER_ID_BYTES, ValueReport,
-        Versions,
+        COUNT_MAX, CaptureState, Chunk, ChunkRequest, ClusterId, Codec, ConfigurationReply,
+        ConfigurationRequest, Conflict, Divergence, ExportRequest, ExportStep, InstanceId,
+        LinkError, LostPeer, NameProbe, NoDigest, Packet, PanicReport, PeerLink, PeerReport, Poll,
+        Rejection, Status, TRANSFER_ID_BYTES, ValueReport, Versions,
     },
 };
 use chinwag_proto::{
@@ -310,6 +310,7 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         chunk_request().prop_map(Packet::SnapshotRequest),
         chunk().prop_map(Packet::SnapshotChunk),
         chunk().prop_map(Packet::BackupChunk),
+        request_id().prop_map(|id| Packet::ExportReply { id, state: CaptureState::Gone }),
         (request_id(), any::<Vec<u8>>()).prop_map(|(id, result)| Packet::PollReply { id, result }),
         instance().prop_map(|to| Packet::Superseded {
             to,
@@ -404,7 +405,21 @@ pub fn from_client() -> impl Strategy<Value = Packet> {
         (any::<u32>(), proptest::option::of(timestamp()))
             .prop_map(|(round, at)| Packet::ValueRequest { round, at }),
         chunk_request().prop_map(Packet::BackupRequest),
+        export_request().prop_map(Packet::ExportRequest),
     ]
+}
+
+fn export_request() -> impl Strategy<Value = ExportRequest> {
+    let step = prop_oneof![
+        timestamp().prop_map(|prev| ExportStep::Capture { prev }),
+        Just(ExportStep::Read),
+        Just(ExportStep::Keep),
+        Just(ExportStep::Release),
+    ];
+    (request_id(), step, "[a-z]{0,2000}").prop_map(|(id, step, key)| {
+        let query = step.has_query().then(|| ErasedQuery::new::<Store>(StoreQuery::Get(key)));
+        ExportRequest { id, step, query }
+    })
 }
 
 /// Returns a packet and a possible sender.
@@ -416,6 +431,7 @@ pub fn packet() -> impl Strategy<Value = (Sender, Packet)> {
                 Packet::Message(Message::Update(update)) => update.id.client,
                 Packet::Message(Message::Query { id, .. }) => id.client,
                 Packet::Poll(poll) => poll.id.client,
+                Packet::ExportRequest(request) => request.id.client,
                 _ => ClientId(other),
             };
             (Sender::FrontEnd(client), packet)

@@ -47,8 +47,8 @@ pub struct Connection<T, C> {
     pub(super) lookups: Lookups,
     /// The results that their callers have not taken yet.
     pub(super) results: BTreeMap<OperationId, OperationResult>,
-    /// Counts the calls of [`Connection::value_reports`] and [`Connection::backup`], so that each can
-    /// recognize its own replies.
+    /// Counts the calls of [`Connection::value_reports`] and [`Connection::backup`], and the attempts of
+    /// [`Connection::export`], so that each can recognize its own replies.
     pub(super) report_rounds: u32,
     /// The file in which the client remembers the members' addresses for its next run.
     pub(super) members_file: Option<MembersFile>,

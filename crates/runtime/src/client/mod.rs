@@ -12,7 +12,8 @@
 //!
 //! The layers are in `blocking.rs`, this file, `async_connection.rs` with `driver.rs`, and `connection.rs`.
 //! `builder.rs` assembles them with the clock and transport of `environment.rs`. `background.rs` sends posted
-//! updates, `lease.rs` holds locks, `session_file.rs` saves a session, and `tools.rs` takes backups.
+//! updates, `lease.rs` holds locks, `session_file.rs` saves a session, `tools.rs` takes backups, and
+//! `export.rs` reads one state of the store.
 //!
 //! Retries and their backoff are in `crates/node/src/client/requests/attempts.rs`. The default retry interval
 //! is in `crates/node/src/config/client.rs`.
@@ -27,6 +28,7 @@ mod builder;
 mod connection;
 mod driver;
 mod environment;
+mod export;
 mod lease;
 mod session_file;
 mod store;
@@ -36,6 +38,7 @@ pub use async_connection::AsyncConnection;
 pub use builder::{ClientBuilder, ConnectError, random_client_id};
 pub use connection::Connection;
 pub use environment::{AnyTransport, ClientClock};
+pub use export::{ExportError, ExportEvent, ExportObstacle};
 pub use lease::{Lease, LeaseError};
 pub use session_file::{SessionFile, SessionFileError};
 

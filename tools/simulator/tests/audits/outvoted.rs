@@ -2,13 +2,14 @@
 //! leads until then.
 
 use super::{SECOND, every, is_audit};
+use crate::exports::{Reply, ask, capture};
 use chinwag_harness::blocking::{SharedCluster, TestClient, Traffic, first_update};
 use chinwag_model_catalogue::store::{LOCK, texts, write};
 use chinwag_node::{
     client::ClientError,
     protocol::{ConsensusMessage, ErasedQuery, Message},
     transport::Clock,
-    wire::{ConfigurationRequest, Packet, Readiness, Since},
+    wire::{CaptureState, ConfigurationRequest, ExportStep, Packet, Readiness, Since},
 };
 use chinwag_proto::{
     Refusal, Sender,
@@ -149,6 +150,22 @@ fn client_gets_the_value_of_another_member() {
     site.audit();
 
     assert_eq!([before.texts(), client.query(lookup()).unwrap().texts()], [["wrong"], ["right"]]);
+}
+
+#[test]
+fn export_gets_no_further_page_and_no_capture() {
+    let site = Site::diverged();
+    let before = ask(&site.cluster, 0, 0, capture());
+
+    site.traffic.borrow_mut().loses = |_, _, _| false;
+    site.run_until(|| {
+        ask(&site.cluster, 0, 0, ExportStep::Keep);
+        site.cluster.host(0).status().readiness() == Readiness::Diverged
+    });
+
+    let after = [ExportStep::Read, capture()].map(|step| ask(&site.cluster, 0, 0, step));
+    assert_eq!(before, Reply::State(CaptureState::Captured));
+    assert_eq!(after, [Reply::State(CaptureState::Gone), Reply::Refused(Refusal::Damaged)]);
 }
 
 #[test]
