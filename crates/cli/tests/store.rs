@@ -7,12 +7,12 @@ use chinwag_runtime::client::{
     LeaseError,
     blocking::{Client, Lease},
 };
-use chinwag_service::store::{Direction, Page, Store, StoreOp, StoreQuery};
+use chinwag_service::store::{Direction, PAGE_BYTES, Page, Store, StoreOp, StoreQuery};
 use rustix::process::Signal;
 use serde_json::json;
 use std::{
     assert_matches, fs,
-    io::Write,
+    io::{BufRead, BufReader, Write},
     process::{Output, Stdio},
     time::{Duration, Instant},
 };
@@ -258,6 +258,24 @@ fn cluster_with_small_values() -> Cluster {
     cluster.launch::<Store>(|_| {})
 }
 
+/// A deadline in the year 2001.
+const PASSED_MS: u128 = 1_000_000_000_000;
+
+/// Imports from a pipe, whose lines cannot be checked in advance.
+fn import_piped(cluster: &Cluster, lines: &str) -> Output {
+    let mut command = cluster.command(&["import", "-"]);
+    let import = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    // The command stops reading at a bad line.
+    let _ = import.stdin.as_ref().unwrap().write_all(lines.as_bytes());
+    import.wait_with_output().unwrap()
+}
+
+/// Returns lines that each fill a page and an update, for keys from `k000` on.
+fn large_lines(count: usize) -> String {
+    let values = json!([{ "text": "x".repeat(PAGE_BYTES) }]);
+    (0..count).map(|number| format!("{{\"key\":\"k{number:03}\",\"values\":{values}}}\n")).collect()
+}
+
 fn import(cluster: &Cluster, lines: &str) -> Output {
     fs::write(cluster.file("lines"), lines).unwrap();
     cluster.command(&["import"]).arg(cluster.file("lines")).output().unwrap()
@@ -267,16 +285,16 @@ fn import(cluster: &Cluster, lines: &str) -> Output {
 fn repeated_import_equals_the_export() {
     let cluster = cluster_with_small_values();
     let lines = [
-        r#"{"key":"a","values":[{"counter":"2"},{"set":["e"]},{"text":"b"}],"ttl_ms":"3600000"}"#,
-        r#"{"key":"a","values":[{"text":"a\u2028"},{"bytes":"AP8="}],"continued":true}"#,
+        r#"{"key":"a","values":[{"counter":"2"},{"set":["e"]},{"text":"b"}],"ttl_ms":"3600000","part":1,"more":true}"#,
+        r#"{"key":"a","values":[{"text":"a\u2028"},{"bytes":"AP8="}],"continued":true,"part":2}"#,
         r#"{"key":"c","values":[{"counter":"-10000000000000000000000"}]}"#,
         r#"{"key":"l","values":[{"map":{"f":"1"}},{"list":["z","a","z"]}]}"#,
-        r#"{"key":"m","values":[{"map":{"e":"0","f":"beneath"}}]}"#,
-        r#"{"key":"m","values":[{"map":{"f":"shown"}}],"ttl_ms":"3600000","continued":true}"#,
-        r#"{"key":"s","values":[{"set":["p","q"]}]}"#,
-        r#"{"key":"s","values":[{"set":["r","s"]}],"ttl_ms":"3600000","continued":true}"#,
-        r#"{"key":"t","values":[{"counter":"5"}]}"#,
-        r#"{"key":"t","values":[{"counter":"1"}],"ttl_ms":"3600000","continued":true}"#,
+        r#"{"key":"m","values":[{"map":{"e":"0","f":"beneath"}}],"part":1,"more":true}"#,
+        r#"{"key":"m","values":[{"map":{"f":"shown"}}],"ttl_ms":"3600000","continued":true,"part":2}"#,
+        r#"{"key":"s","values":[{"set":["p","q"]}],"part":1,"more":true}"#,
+        r#"{"key":"s","values":[{"set":["r","s"]}],"ttl_ms":"3600000","continued":true,"part":2}"#,
+        r#"{"key":"t","values":[{"counter":"5"}],"part":1,"more":true}"#,
+        r#"{"key":"t","values":[{"counter":"1"}],"ttl_ms":"3600000","continued":true,"part":2}"#,
     ]
     .join("\n");
     text(&run(&cluster, "update insert s old"));
@@ -286,7 +304,7 @@ fn repeated_import_equals_the_export() {
     let repeated = import(&cluster, &lines);
 
     assert!(code == Some(2) && reason.contains("line 4: unknown variant `mop`"), "{reason}");
-    assert_eq!([before, text(&repeated)], ["a\nc\ns", "imported 6 keys"]);
+    assert_eq!([before, text(&repeated)], ["s", "imported 6 keys"]);
     let without_deadline = |line: &str| match line.split_once(r#","expires_ms":""#) {
         Some((before, after)) => [before, after.split_once('"').unwrap().1].concat(),
         None => line.to_owned(),
@@ -307,8 +325,8 @@ fn import_keeps_each_deadline_and_skips_what_has_expired() {
         line.to_string()
     };
     let lines = [
-        line("kept", json!({ "text": "old" }), 1, false),
-        line("limit", json!({ "counter": 1 }), 1, false),
+        line("kept", json!({ "text": "old" }), PASSED_MS, false),
+        line("limit", json!({ "counter": 1 }), PASSED_MS, false),
         line("limit", json!({ "counter": 2 }), later, true),
         line("limit", json!({ "counter": 4 }), later + 1, true),
         line("link", json!({ "text": "x" }), later + 2, false),
@@ -339,27 +357,124 @@ fn import_keeps_each_deadline_and_skips_what_has_expired() {
 }
 
 #[test]
-fn continued_line_keeps_what_its_key_has() {
+fn expired_line_keeps_the_other_lines_of_its_key() {
     let cluster = Cluster::start::<Store>(1, 0);
-    text(&run(&cluster, "update batch add a 1 and add c 1"));
     let lines = [
-        r#"{"key":"a","values":[{"counter":2}],"continued":true}"#,
-        r#"{"key":"b","values":[{"counter":9}],"expires_ms":1}"#,
-        r#"{"key":"c","values":[{"counter":4}],"continued":true}"#,
         r#"{"key":"d","values":[{"set":["x"]}]}"#,
-        r#"{"key":"d","values":[{"counter":9}],"expires_ms":1,"continued":true}"#,
+        r#"{"key":"d","values":[{"counter":9}],"expires_ms":1000000000000,"continued":true}"#,
         r#"{"key":"d","values":[{"counter":7}],"continued":true}"#,
     ];
 
     let output = import(&cluster, &lines.join("\n"));
 
-    let expected = [
-        r#"{"key":"a","values":[{"counter":"3"}]}"#,
-        r#"{"key":"c","values":[{"counter":"5"}]}"#,
-        r#"{"key":"d","values":[{"counter":"7"},{"set":["x"]}]}"#,
-    ];
-    assert_eq!(text(&run(&cluster, "export")), expected.join("\n"));
-    assert!(error(&output).1.contains("has passed: 2"), "{output:?}");
+    let expected = r#"{"key":"d","values":[{"counter":"7"},{"set":["x"]}]}"#;
+    assert_eq!(text(&run(&cluster, "export")), expected);
+    assert!(error(&output).1.contains("has passed: 1"), "{output:?}");
+}
+
+#[test]
+fn reordered_or_divided_export_is_refused() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    for (item, hours) in [("a", 1), ("c", 2), ("b", 3)] {
+        text(&run(&cluster, &format!("update push l {item} --ttl {hours}h")));
+    }
+    let exported = text(&run(&cluster, "export"));
+    let lines: Vec<_> = exported.lines().collect();
+
+    for (order, expected) in [
+        (&[0, 2, 1][..], r#"line 2: part 2 of the key "l" is missing"#),
+        (&[0, 1], r#"line 3: part 3 of the key "l" is missing"#),
+        (&[2], r#"line 1: the line continues the key "l""#),
+    ] {
+        let changed: Vec<_> = order.iter().map(|index| lines[*index]).collect();
+        for import in [import, import_piped] {
+            let (code, reason) = error(&import(&cluster, &changed.join("\n")));
+
+            assert!(code == Some(2) && reason.contains(expected), "{reason}");
+        }
+    }
+    assert_eq!(text(&run(&cluster, "export")), exported);
+}
+
+#[test]
+fn exit_code_says_whether_an_import_has_written() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let lines = large_lines(2) + r#"{"key":"cut","val"#;
+
+    let results = [import, import_piped]
+        .map(|import| (import(&cluster, &lines).status.code(), text(&run(&cluster, "query keys"))));
+
+    assert_eq!(results, [(Some(2), String::new()), (Some(3), "k000\nk001".into())]);
+}
+
+#[test]
+fn import_explains_a_strange_value_or_deadline() {
+    let cluster = Cluster::start::<Store>(1, 0);
+
+    for (rest, code, expected) in [
+        (r#"[{}]"#, 2, "exactly one of the fields"),
+        (r#"[{"text":"a","set":[]}]"#, 2, "exactly one of the fields"),
+        (r#"[,]"#, 2, "expected value"),
+        (r#"[{"text":"a"}],"expires_ms":0"#, 2, "after the year 2000"),
+        (r#"[{"text":"a"}],"expires_ms":4000000000"#, 2, "after the year 2000"),
+        (r#"[{"text":"a"}],"expires_ms":4000000000000000"#, 0, "later than the store allows: 1"),
+    ] {
+        let said = error(&import(&cluster, &format!(r#"{{"key":"k","values":{rest}}}"#)));
+
+        assert!(said.0 == Some(code) && said.1.contains(expected), "{rest}: {said:?}");
+    }
+}
+
+#[test]
+fn slow_readers_get_one_state_and_hold_nothing() {
+    let mut cluster = Cluster::start::<Store>(1, 0);
+    let lines = large_lines(8);
+    text(&import(&cluster, &lines));
+
+    // These are more exports than a replica serves at a time, and each fills its pipe.
+    let exports = [(); 3].map(|()| {
+        let (reader, writer) = std::io::pipe().unwrap();
+        let export = Process::spawn(cluster.command(&["export"]).stdout(writer));
+        let mut reader = BufReader::new(reader);
+        reader.fill_buf().unwrap();
+        (export, reader)
+    });
+    text(&run(&cluster, "update batch delete k007 and put a moved"));
+    cluster.kill(0);
+
+    for (export, reader) in exports {
+        assert!(std::io::read_to_string(reader).unwrap() == lines && export.wait().success());
+    }
+}
+
+#[test]
+fn read_replica_alone_serves_an_export() {
+    let mut cluster = Cluster::start::<Store>(1, 1);
+    let lines = large_lines(3);
+    text(&import(&cluster, &lines));
+    cluster.wait_until_all_agree::<Store>();
+
+    cluster.kill(0);
+
+    assert!(text(&run(&cluster, "export")) == lines.trim_end());
+}
+
+#[test]
+fn only_a_large_export_needs_a_temporary_file() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let lines = large_lines(130);
+    text(&import(&cluster, &lines));
+    let export = |prefix, directory| {
+        let mut command = cluster.command(&["export", "--prefix", prefix]);
+        command.env("TMPDIR", cluster.file(directory)).output().unwrap()
+    };
+
+    let [small, failed, large] = [export("k00", "missing"), export("", "missing"), export("", "")];
+
+    let (code, reason) = error(&failed);
+    assert!(code == Some(4) && reason.contains("TMPDIR") && failed.stdout.is_empty(), "{reason}");
+    assert_eq!(text(&small).lines().count(), 10);
+    assert!(large.stdout == lines.as_bytes());
 }
 
 /// The second value of `a` is added beside the first. That must not carry over to `b`.
@@ -369,7 +484,7 @@ fn key_whose_first_line_has_expired_is_replaced() {
     text(&run(&cluster, "update add b 100"));
     let lines = [
         r#"{"key":"a","values":[{"text":"x"},{"text":"y"}]}"#,
-        r#"{"key":"b","values":[{"counter":1}],"expires_ms":1}"#,
+        r#"{"key":"b","values":[{"counter":1}],"expires_ms":1000000000000}"#,
         r#"{"key":"b","values":[{"counter":2}],"continued":true}"#,
     ];
 
@@ -419,6 +534,8 @@ fn bad_line_of_an_import_changes_nothing() {
     let cluster = cluster_with_small_values();
     let line = |value| json!({ "key": "k", "values": [value] }).to_string();
     let good = line(json!({ "text": "ok" }));
+    text(&import(&cluster, &good));
+    let other = line(json!({ "text": "other" }));
 
     for bad in [
         line(json!({ "set": ["a", "x".repeat(17_000)] })),
@@ -428,7 +545,7 @@ fn bad_line_of_an_import_changes_nothing() {
         r#"{"key":"k","values":[{"text":""}],"expires_ms":-5}"#.into(),
         " ".repeat(700_000),
     ] {
-        let (code, reason) = error(&import(&cluster, &format!("{good}\n\n{bad}")));
+        let (code, reason) = error(&import(&cluster, &format!("{other}\n\n{bad}")));
 
         assert!(code == Some(2) && reason.contains("line 3: "), "{reason}");
         assert_eq!(text(&run(&cluster, "export")), good);

@@ -2,10 +2,7 @@
 
 use chinwag_node::storage::Progress;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressFinish, ProgressStyle};
-use std::{
-    io::{Read, Write},
-    sync::Arc,
-};
+use std::{io::Read, sync::Arc};
 
 /// A bar that counts bytes on standard error, if that is a terminal. It disappears when it is dropped.
 pub struct Bar(ProgressBar);
@@ -45,11 +42,6 @@ impl Bar {
     /// Returns a reader that advances the bar.
     pub fn counting_reads<R: Read>(&self, reader: R) -> impl Read + use<R> {
         self.0.wrap_read(reader)
-    }
-
-    /// Returns a writer that advances the bar.
-    pub fn counting_writes<W: Write>(&self, writer: W) -> impl Write + use<W> {
-        self.0.wrap_write(writer)
     }
 
     /// Shows that `done` bytes are processed, out of about `bytes`.

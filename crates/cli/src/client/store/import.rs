@@ -1,15 +1,19 @@
 //! Reads the lines of an export, and writes their keys to the store in batches.
 //!
 //! A *change* is one write to one key, and a *batch* is an update with several changes. `line.rs` defines the
-//! format of the input.
+//! format of the input, and `order.rs` checks the order of its lines.
 
-use super::line::{Expiry, Line, Number, Value};
+use super::{
+    line::{Expiry, Line, Number, Value},
+    order::LineOrder,
+};
 use chinwag_node::{client::ClientError, wire::Codec};
 use chinwag_proto::{service::validate, storage::encoding};
 use chinwag_service::store::{
     BATCH_LEN_MAX, Blob, PAGE_BYTES, ReadContext, Store, StoreOp, TTL_MS_MAX, checked_ttl_ms,
 };
 use chinwag_service::text;
+use serde::de::IgnoredAny;
 use std::{
     io::{BufRead, Read},
     iter,
@@ -26,10 +30,14 @@ const ESCAPE_BYTES: usize = 6;
 /// Maximum number of additions for one counter, so that a short line cannot cause endless updates.
 const ADDITIONS_MAX: usize = 1 << 20;
 
+/// The beginning of 2001, in milliseconds since 1970. An earlier `expires_ms` is a mistake, such as a time in
+/// seconds or a zero for "never", and its value must not be skipped as expired.
+const EXPIRES_MS_MIN: u64 = 978_307_200_000;
+
 /// The reason why an import has ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    /// A line cannot be read, or the store does not allow its content. The earlier lines have taken effect.
+    /// A line cannot be read, or the store does not allow its content.
     #[error("line {number}: {reason}")]
     BadLine { number: u64, reason: String },
     /// An update has failed.
@@ -43,14 +51,25 @@ pub struct Counts {
     pub keys: u64,
     /// The values that it has skipped, because they had expired.
     pub expired: u64,
+    /// The values that expire earlier than their lines say, because no time to live is that long.
+    pub shortened: u64,
+}
+
+/// Checks all lines of `input` as [`import`] does, without writing any.
+pub fn check_all(input: impl BufRead, codec: Codec) -> Result<(), ImportError> {
+    let mut lines = Lines::new(input, codec);
+    while lines.next()?.is_some() {}
+    Ok(())
 }
 
 /// Replaces the values of each key in `input` by those of its lines.
 ///
 /// `send` sends one update to the cluster, and `codec` gives that cluster's size limits. `freeze_time`
 /// returns the time that the next updates carry. Values that were concurrent in the export remain concurrent.
+///
+/// After a bad line, either none or all of the earlier lines have taken effect.
 pub fn import(
-    mut input: impl BufRead,
+    input: impl BufRead,
     codec: Codec,
     freeze_time: &dyn Fn() -> u64,
     send: &mut dyn FnMut(StoreOp) -> Result<(), ClientError>,
@@ -64,24 +83,53 @@ pub fn import(
         last: None,
         last_field: None,
         is_key_begun: false,
+        has_sent: false,
         counts: Counts::default(),
         freeze_time,
         send,
     };
 
-    let mut number = 0;
+    let mut lines = Lines::new(input, codec);
     loop {
-        match read_line(&mut input, &mut number, codec) {
+        match lines.next() {
             Ok(Some(line)) => batch.add_line(&line)?,
             Ok(None) => {
                 batch.flush()?;
                 return Ok(batch.counts);
             }
-            Err(reason) => {
-                batch.flush()?;
-                return Err(ImportError::BadLine { number, reason });
+            Err(error) => {
+                // The last update may have ended in the middle of a key whose lines are all good.
+                if batch.has_sent {
+                    batch.flush()?;
+                }
+                return Err(error);
             }
         }
+    }
+}
+
+/// The checked lines of an input.
+struct Lines<R> {
+    input: R,
+    codec: Codec,
+    /// The number of the last line, from 1.
+    number: u64,
+    order: LineOrder,
+}
+
+impl<R: BufRead> Lines<R> {
+    fn new(input: R, codec: Codec) -> Self {
+        Self { input, codec, number: 0, order: LineOrder::default() }
+    }
+
+    /// Returns the next line, or `None` at the end of the input.
+    fn next(&mut self) -> Result<Option<Line>, ImportError> {
+        let checked = match read_line(&mut self.input, &mut self.number, self.codec) {
+            Ok(Some(line)) => self.order.check(&line).map(|()| Some(line)),
+            Ok(None) => self.order.check_end().map(|()| None),
+            Err(reason) => Err(reason),
+        };
+        checked.map_err(|reason| ImportError::BadLine { number: self.number, reason })
     }
 }
 
@@ -110,12 +158,25 @@ fn read_line(
         }
     };
 
-    let line = serde_json::from_str(text).map_err(|error| {
-        let reason = error.to_string().replace(" at line 1 column ", " at column ");
-        format!("{reason}. An import has one JSON object in each line, such as {EXAMPLE}")
-    })?;
+    let line = serde_json::from_str(text).map_err(|error| explain(text, &error))?;
     check(&line, codec)?;
     Ok(Some(line))
+}
+
+/// Explains why a text is no line of an export.
+fn explain(text: &str, error: &serde_json::Error) -> String {
+    let mut reason = error.to_string().replace(" at line 1 column ", " at column ");
+
+    // The parser blames the syntax if a value is no object with a single field, even in valid JSON.
+    let is_json = serde_json::from_str::<IgnoredAny>(text).is_ok();
+    if is_json && error.is_syntax() && reason.starts_with("expected") {
+        reason = format!(
+            "the value near column {} must be an object with exactly one of the fields `text`, `bytes`, \
+             `counter`, `set`, `map` and `list`",
+            error.column()
+        );
+    }
+    format!("{reason}. An import has one JSON object in each line, such as {EXAMPLE}")
 }
 
 /// Checks all changes of a line in advance, so that a bad line changes nothing.
@@ -127,8 +188,13 @@ fn check(line: &Line, codec: Codec) -> Result<(), String> {
         checked_ttl_ms(ttl_ms)?;
     }
 
-    if line.expires_ms.as_ref().is_some_and(|Number(ms)| u64::try_from(*ms).is_err()) {
-        return Err("`expires_ms` is not a time in milliseconds since 1970".into());
+    if let Some(Number(ms)) = line.expires_ms
+        && !u64::try_from(ms).is_ok_and(|ms| ms >= EXPIRES_MS_MIN)
+    {
+        return Err(format!(
+            "`expires_ms` is {ms}, and must be a time after the year 2000, in milliseconds since 1970. For a \
+             value that never expires, remove it and `ttl_ms`"
+        ));
     }
 
     // Validate the key with a dummy change, because an empty collection produces no change of its own.
@@ -244,6 +310,8 @@ struct Batch<'a> {
     last_field: Option<String>,
     /// Whether a value of the present key has been written. Until then, all have expired.
     is_key_begun: bool,
+    /// Whether an update has been sent.
+    has_sent: bool,
     counts: Counts,
     freeze_time: &'a dyn Fn() -> u64,
     send: &'a mut dyn FnMut(StoreOp) -> Result<(), ClientError>,
@@ -251,19 +319,18 @@ struct Batch<'a> {
 
 impl Batch<'_> {
     fn add_line(&mut self, line: &Line) -> Result<(), ClientError> {
-        // An import can also begin in the middle of a key.
-        let is_same_key = self.last.as_ref().is_some_and(|(key, _)| *key == line.key);
-        self.is_key_begun = line.continued && (self.is_key_begun || !is_same_key);
+        self.is_key_begun &= line.continued;
 
         for (index, value) in line.values.iter().enumerate() {
             let expiry = line.expiry_of(index);
             let kind = (line.key.clone(), mem::discriminant(value));
-            if matches!(expiry, Some(Expiry::At(ms)) if ms <= (self.freeze_time)()) {
-                if !self.is_key_begun {
-                    self.last = Some(kind);
+            if let Some(Expiry::At(ms)) = expiry {
+                let left_ms = ms.saturating_sub((self.freeze_time)());
+                if left_ms == 0 {
+                    self.counts.expired += 1;
+                    continue;
                 }
-                self.counts.expired += 1;
-                continue;
+                self.counts.shortened += u64::from(left_ms > TTL_MS_MAX);
             }
 
             // The changes of one update replace each other, unless they add to the same collection.
@@ -335,6 +402,7 @@ impl Batch<'_> {
             1 => changes.remove(0),
             _ => StoreOp::Batch { conditions: Vec::new(), changes },
         };
+        self.has_sent = true;
         (self.send)(op)
     }
 }
@@ -349,6 +417,7 @@ mod tests {
     #[test]
     fn concurrent_writes_of_a_field_have_ascending_times() {
         let line = "{\"key\":\"k\",\"values\":[{\"map\":{\"f\":\"v\"}}],\"continued\":true}\n";
+        let lines = line.repeat(20).replacen("true", "false", 1);
         let codec = Codec::new(
             ClusterId::new("test", "kv"),
             Membership::new(1),
@@ -364,7 +433,7 @@ mod tests {
             Ok(())
         };
 
-        import(line.repeat(20).as_bytes(), codec, &freeze_time, &mut send).unwrap();
+        import(lines.as_bytes(), codec, &freeze_time, &mut send).unwrap();
 
         assert!(times.len() == 20 && times.is_sorted_by(|a, b| a < b), "{times:?}");
     }
