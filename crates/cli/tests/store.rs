@@ -285,7 +285,10 @@ fn import(cluster: &Cluster, lines: &str) -> Output {
 fn repeated_import_equals_the_export() {
     let cluster = cluster_with_small_values();
     let lines = [
-        r#"{"key":"a","values":[{"counter":"2"},{"set":["e"]},{"text":"b"}],"ttl_ms":"3600000","part":1,"more":true}"#,
+        concat!(
+            r#"{"key":"a","values":[{"counter":"2"},{"set":["e"]},{"text":"b"}],"ttl_ms":"3600000","#,
+            r#""part":1,"more":true}"#
+        ),
         r#"{"key":"a","values":[{"text":"a\u2028"},{"bytes":"AP8="}],"continued":true,"part":2}"#,
         r#"{"key":"c","values":[{"counter":"-10000000000000000000000"}]}"#,
         r#"{"key":"l","values":[{"map":{"f":"1"}},{"list":["z","a","z"]}]}"#,

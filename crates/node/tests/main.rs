@@ -6,6 +6,7 @@ mod admin;
 mod byzantine;
 mod captures;
 mod erased;
+mod exports;
 mod frames;
 mod leader;
 mod replication;

@@ -394,7 +394,7 @@ fn request_for_another_client_is_rejected() {
         .map(|(_, packet)| round_trip(Sender::FrontEnd(ClientId(8)), &packet).err())
         .collect();
 
-    assert_eq!(errors, [Some(DecodeError::Sender); 3]);
+    assert_eq!(errors, [Some(DecodeError::Sender); 4]);
 }
 
 #[test]

@@ -276,7 +276,12 @@ fn export_turns_to_the_member_that_is_upgraded() {
     let site = Site::new(3);
     site.lose(|to, _| to != 2);
 
-    assert_eq!(site.export("", || site.move_key()).unwrap().keys, KEYS);
+    let exported = site.export("", || {
+        site.move_key();
+        site.0.pass(SECOND);
+    });
+
+    assert_eq!(exported.unwrap().keys, KEYS);
 }
 
 #[test]
