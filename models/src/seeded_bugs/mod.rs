@@ -641,6 +641,7 @@ pub const BUGS: &[Bug] = bugs! {
     "host: starts without a grace period", { Host(HostBug::NoGracePeriod) } => simulator;
     "host: ignores its peers' reports", { Host(HostBug::IgnoresPeerReports) } => simulator;
     "host: ignores its timers", { Host(HostBug::NoTimers) } => simulator;
+    "host: needs no commit", { Host(HostBug::NeedsNoCommit) } => simulator;
     "host: sends only the first message", { Host(HostBug::FirstMessageOnly) } => simulator;
     "host: stops at an invalid message", { Host(HostBug::StopsAtGarbage) } => simulator;
     "wire: every fragment is complete", { Wire(WireBug::AllComplete) } => simulator;

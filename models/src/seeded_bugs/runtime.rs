@@ -55,6 +55,8 @@ pub enum HostBug {
     IgnoresPeerReports,
     /// The host never checks its timers.
     NoTimers,
+    /// The host claims that its messages need no commit, so that their effects wait for its next deadline.
+    NeedsNoCommit,
     /// The host sends only the first of several messages.
     FirstMessageOnly,
     /// The host stops at an unreadable message.

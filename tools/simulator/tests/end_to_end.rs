@@ -5,8 +5,9 @@
 //! fault is written as `fault TIME_MS KIND TARGET AMOUNT DURATION_MS`. Many tests run their plan again with a
 //! seeded bug, to show that the simulator would notice it.
 
+use crate::support::violation;
 #[cfg(feature = "seeded-bugs")]
-use crate::support::{find_in, seeded_bug, violation};
+use crate::support::{find_in, seeded_bug};
 use chinwag_model_catalogue::shard::Shard;
 use chinwag_simulator::{End, Feature, Plan, campaign, plan::generate, run};
 #[cfg(feature = "seeded-bugs")]
@@ -20,7 +21,6 @@ fn plan(rest: &str) -> Plan {
     Plan::parse(&text).unwrap()
 }
 
-#[cfg(feature = "seeded-bugs")]
 #[track_caller]
 fn assert_violates(plan: &Plan, bug: &str, property: &str) {
     let found = violation(plan, bug);
@@ -262,6 +262,7 @@ fn host_skips_the_commit_for_unopened_fragments() {
     let plan = plan("shared_clients 2\nbatch 0\nack_replicas 1");
 
     assert_passes_with(&plan, &[Feature::SkippedCommit]);
+    assert_violates(&plan, "host: needs no commit", "a host that has handled a packet needs");
 }
 
 /// This plan also fails if a flush releases the held requests.

@@ -513,7 +513,9 @@ impl<C: Checker> Cluster<C> {
                 }
             }
 
-            skips_commit = !inputs.is_empty() && !host.needs_commit() && time < node.wake_at;
+            let needs_commit = host.needs_commit()
+                && !matches!(bug, Some(SimulatedBug::Host(HostBug::NeedsNoCommit)));
+            skips_commit = !inputs.is_empty() && !needs_commit && time < node.wake_at;
             if skips_commit {
                 return Ok(Output { wake_at: node.wake_at, ..Output::default() });
             }
