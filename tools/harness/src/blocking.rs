@@ -8,7 +8,7 @@ use chinwag_node::{
     protocol::{ErasedOp, Message},
     replica::{Host, HostConfig},
     transport::{Address, Clock, Link, Transport},
-    wire::Packet,
+    wire::{Packet, description},
 };
 use chinwag_proto::{
     Sender,
@@ -367,11 +367,12 @@ impl<S: Service> Transport for Socket<S> {
     fn send(&mut self, to: Address, bytes: Vec<u8>) -> io::Result<()> {
         let World { cluster, sent } = &mut *self.0.0.borrow_mut();
         let codec = cluster.config.codec();
-        let kind = match codec.decode(&bytes).expect("a client sends valid messages").1 {
-            Packet::Message(Message::Update(_)) => Some(0),
-            Packet::Message(Message::Query { .. }) => Some(1),
-            Packet::StatusRequest { .. } => Some(2),
-            Packet::Poll(_) | Packet::Relay(_) | Packet::ExportRequest(_) => None,
+        let kind = match codec.decode(&bytes).map(|(_, packet)| packet) {
+            Ok(Packet::Message(Message::Update(_))) => Some(0),
+            Ok(Packet::Message(Message::Query { .. })) => Some(1),
+            Ok(Packet::StatusRequest { .. }) => Some(2),
+            Ok(Packet::Poll(_) | Packet::Relay(_) | Packet::LossesRequest | Packet::ExportRequest(_)) => None,
+            Err(_) if bytes == description::request() => None,
             other => panic!("a client sends {other:?}"),
         };
         if let Some(kind) = kind {

@@ -1,8 +1,8 @@
 //! Tests how requests fail or move elsewhere when a member is cut off from its peers. *Ordered* updates go
 //! through consensus and need a quorum, while causal updates, such as deposits, do not.
 
-use crate::support::session::{bound_session, run};
-use chinwag_harness::blocking::{SharedCluster, Socket, first_update};
+use crate::support::session::{bound_session, own_session, run};
+use chinwag_harness::blocking::{SharedCluster, first_update};
 use chinwag_node::{
     client::{ClientError, ClientSetup, Operation, Output, Route, Scope, Session},
     protocol::{ErasedOp, ErasedQuery, Message},
@@ -12,7 +12,7 @@ use chinwag_node::{
 use chinwag_proto::{
     Refusal,
     causal::{ReplicaId, Timestamp},
-    service::{Order, Service},
+    service::Order,
 };
 use chinwag_service::{
     demos::{BankAccount, BankOp},
@@ -229,16 +229,6 @@ fn search_for_dependencies_backs_off_from_a_silent_replica() {
 
     let [_, _, status_requests] = cluster.sent();
     assert!(status_requests[0] < 25, "{status_requests:?} in {TIMEOUT:?}");
-}
-
-/// Returns a session that is configured like that of an application's `Client`.
-fn own_session<S: Service>(cluster: &SharedCluster<S>) -> (Session, Socket<S>) {
-    let (setup, socket) = cluster.socket(0);
-    let zero = setup.codec.membership.zero();
-    let setup = ClientSetup::new(setup.client, setup.codec, setup.replicas);
-    let mut session = Session::new(setup, zero);
-    session.set_timeout(TIMEOUT);
-    (session, socket)
 }
 
 fn lacks_quorum<T>(result: &Result<T, ClientError>) -> bool {

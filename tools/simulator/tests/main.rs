@@ -14,6 +14,7 @@ mod isolation;
 mod large;
 mod leadership;
 mod leases;
+mod lost_updates;
 mod ordered;
 mod panics;
 mod program;

@@ -354,7 +354,7 @@ fn print_raw(client: &mut QuicConnection, query: ErasedQuery) -> Result<(), CliE
 fn save_session(client: &mut QuicConnection, session: Option<SessionFile>) -> Result<(), String> {
     // Check the session tokens first, because an invalid `--token` must not end up in the session file.
     if let Some(session) = session
-        && client.check_tokens().is_ok()
+        && client.has_genuine_token()
     {
         session.save(&client.token()).map_err(|error| error.to_string())?;
     }

@@ -68,6 +68,7 @@ pub use operation::{
 pub use replicas::{PROBE_INTERVAL, Route};
 pub use requests::Scope;
 pub use setup::{ClientSetup, REQUEST_TIMEOUT, TIMEOUT_ROUND_TRIPS};
+pub(crate) use token_verifier::may_have_gap_between;
 
 use self::{
     clock::SessionClock,
@@ -518,6 +519,13 @@ impl Session {
     pub fn check_tokens(&self) -> Result<(), SessionError> {
         self.verifier.check()
     }
+
+    /// Returns whether [`Session::token`] is worth keeping: the cluster has signed all of its parts, and no
+    /// reply has shown a loss. Unlike [`Session::check_tokens`], this holds while only the list of losses is
+    /// missing, as it can be after any reply.
+    pub fn has_genuine_token(&self) -> bool {
+        self.verifier.is_genuine()
+    }
 }
 
 /// Cooperation between the sessions of one process, which trust each other and so need no tokens.
@@ -899,7 +907,34 @@ impl Session {
             debug!(peer = %name, ?verdict, "ignored a reply that does not fit the session");
             return;
         }
+        if !self.admit_timestamp(&packet) {
+            debug!(peer = %name, "ignored a late reply whose timestamp could hide a loss");
+            return;
+        }
         self.deliver(now, contact, verdict, header, packet);
+    }
+
+    /// Shows the verifier the timestamp of a reply before the protocol merges it, because the merge could
+    /// hide a lost update. Returns false if the reply should be dropped instead.
+    fn admit_timestamp(&mut self, packet: &Packet) -> bool {
+        let (Packet::Message(
+            Message::UpdateReply { id, ts, .. } | Message::QueryReply { id, ts, .. },
+        )
+        | Packet::Declined { id, ts, .. }) = packet
+        else {
+            return true;
+        };
+
+        let dispatcher = self.requests.dispatcher();
+        let FrontEndState { ts: seen, in_flight, .. } = dispatcher.state();
+        let number = id.serial.number;
+        if dispatcher.id(number) != *id || !in_flight.contains_key(&number) {
+            // No caller learns of a duplicate, so it must not end the session even if its record is lost.
+            return self.verifier.is_safe_merge(ts, seen);
+        }
+
+        self.verifier.before_merge(ts, seen);
+        true
     }
 
     /// Returns whether the session may follow the timeline from which a packet comes.

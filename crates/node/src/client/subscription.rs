@@ -370,7 +370,11 @@ impl Subscription {
             return Ok(Step::EndWaits);
         }
 
-        if let Some(reply) = state.reply.take()
+        // The first answer must reflect the session's tokens. The poll has only their merged timestamp, in
+        // which the replica cannot see a lost update.
+        let awaits_verification = state.poll.answer.is_none() && !cx.verifier.is_verified();
+        if !awaits_verification
+            && let Some(reply) = state.reply.take()
             && let Some(served) = state.read_reply(cx, reply)?
         {
             // Later requests of the session must not read older data than the subscriber has seen.
@@ -511,6 +515,7 @@ impl PollState {
         if let Some(reason) = cx.verifier.refutation()
             && !cx.verifier.is_verified()
         {
+            self.reply = None;
             return Err(ClientError::Refused(reason));
         }
 

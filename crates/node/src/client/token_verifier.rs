@@ -9,7 +9,8 @@
 //! backup, which begins a new *timeline*, and after the removal of a dead member, which leaves a *gap* in
 //! that member's update numbers. In both cases, numbering continues far above all earlier numbers. Merging
 //! such a number into an older timestamp would hide the loss, so the session first checks each timestamp
-//! separately against the cluster's list of [`Losses`].
+//! separately against the cluster's list of [`Losses`]. This includes the timestamps in replies, because a
+//! removed member can still answer one request while a remaining member answers another.
 
 use crate::wire::{Claim, ClusterId, Codec, Losses, SessionError, SessionToken, Signer, TokenTime};
 use chinwag_proto::{
@@ -156,15 +157,28 @@ impl TokenVerifier {
         self.admit(&[issuer.claim(other_ts)], seen).is_ok()
     }
 
-    /// Prepares the merge of a replica's `applied` timestamp into `seen`. If the merge could hide a loss,
-    /// both are kept as claims to verify.
-    pub fn on_catch_up(&mut self, applied: &Timestamp, seen: &Timestamp) {
-        if let Some(issuer) = self.issuer
-            && !self.may_merge(issuer, applied, seen)
-        {
-            self.keep_own_claim(seen);
-            self.unverified.push(issuer.claim(applied));
+    /// Prepares the merge of a timestamp from a replica into `seen`. Unless [`TokenVerifier::is_safe_merge`]
+    /// holds, both are kept as claims to verify.
+    pub fn before_merge(&mut self, ts: &Timestamp, seen: &Timestamp) {
+        let Some(issuer) = self.issuer else { return };
+        if self.is_safe_merge(ts, seen) {
+            return;
         }
+
+        self.keep_own_claim(seen);
+        let claim = issuer.claim(ts);
+        if !self.unverified.contains(&claim) {
+            self.unverified.push(claim);
+        }
+    }
+
+    /// Returns whether a timestamp from a replica can be merged into `seen` without a trace, because that
+    /// hides no loss in either of them.
+    pub fn is_safe_merge(&self, ts: &Timestamp, seen: &Timestamp) -> bool {
+        let Some(issuer) = self.issuer else { return true };
+
+        // While claims wait, only they are checked and signed, so they must cover all of `seen`.
+        self.is_verified() && self.may_merge(issuer, ts, seen)
     }
 
     /// Decides whether the session can use a reply from a read replica.
@@ -270,6 +284,14 @@ impl TokenVerifier {
             None if self.is_verified() => Ok(()),
             None => Err(SessionError::Unverified),
         }
+    }
+
+    /// Returns whether the cluster has signed all waiting claims, and none is known to be lost.
+    pub fn is_genuine(&self) -> bool {
+        let is_signed = |claim: &Claim| {
+            self.issuer.is_some_and(|issuer| claim.verify(&self.signer, issuer.secret).is_ok())
+        };
+        self.refutation.is_none() && self.unverified.iter().all(is_signed)
     }
 
     /// Returns the cluster's secret, if verified dependencies tie the session to that cluster. Otherwise the
@@ -467,7 +489,7 @@ impl TokenVerifier {
 ///
 /// A gap skips [`GAP_NUMBERS`] numbers, and no isolated member accepts even half as many updates. So a lost
 /// update is always at least that half below the numbers after the gap.
-fn may_have_gap_between(low: u64, high: u64) -> bool {
+pub(crate) fn may_have_gap_between(low: u64, high: u64) -> bool {
     high.saturating_sub(low) >= GAP_NUMBERS / 2
 }
 

@@ -16,8 +16,12 @@ use chinwag_node::{
     client::{CausalContext, ClientError, ClientSetup, Operation, Route, Session},
     config::Config,
     protocol::ErasedOp,
+    wire::SessionToken,
 };
-use chinwag_proto::causal::{RequestId, Serial};
+use chinwag_proto::{
+    Refusal,
+    causal::{RequestId, Serial},
+};
 use std::{
     collections::VecDeque,
     io::{self, Write},
@@ -71,8 +75,8 @@ struct State {
     queue: VecDeque<Posted>,
     /// The number of updates that were acknowledged or have failed.
     finished: u64,
-    /// The causal context of the acknowledged updates, kept until the client adopts it.
-    acknowledged: Option<CausalContext>,
+    /// The acknowledged updates, kept until the client adopts them.
+    acknowledged: Option<Acknowledged>,
     /// The first update that failed, and its error, until the client has reported it.
     failed: Option<(RequestId, ClientError)>,
     /// The number of updates that failed after the one in `failed`.
@@ -81,6 +85,14 @@ struct State {
     timeout: Duration,
     /// Whether the session of the task or that of its client is lost. The task then sends nothing more.
     is_lost: bool,
+}
+
+/// The updates that the task's session has seen.
+enum Acknowledged {
+    Verified(CausalContext),
+    /// After the removal of a member, a reply can leave the session with timestamps that it has yet to check
+    /// for lost updates. Only a token keeps them apart.
+    Unverified(SessionToken),
 }
 
 /// A queued update, with the wall-clock time and the client's dependencies at the moment of posting.
@@ -203,7 +215,12 @@ impl Barrier {
         let mut state = self.shared.lock();
         let is_current = session.loss_count() == self.shared.loss_count;
         if is_current && let Some(acknowledged) = state.acknowledged.take() {
-            session.adopt(&acknowledged);
+            match acknowledged {
+                Acknowledged::Verified(context) => session.adopt(&context),
+                Acknowledged::Unverified(token) => session
+                    .merge_own_token(&token)
+                    .map_err(|_| ClientError::Refused(Refusal::UnknownSession))?,
+            }
         }
 
         if state.is_lost || !is_current {
@@ -283,7 +300,13 @@ impl Shared {
         state.queue.pop_front();
         state.finished += 1;
         match result {
-            Ok(_) => state.acknowledged = self.driver.lock().connection.session.delegate(),
+            Ok(_) => {
+                let session = &mut self.driver.lock().connection.session;
+                state.acknowledged = Some(match session.delegate() {
+                    Some(context) => Acknowledged::Verified(context),
+                    None => Acknowledged::Unverified(session.token()),
+                });
+            }
             Err(_) if state.failed.is_some() => state.further_failures += 1,
             Err(error) => state.failed = Some((id, error)),
         }

@@ -130,6 +130,11 @@ impl<T: Transport, C: Clock> Connection<T, C> {
         self.session.check_tokens()
     }
 
+    /// See [`Session::has_genuine_token`].
+    pub fn has_genuine_token(&self) -> bool {
+        self.session.has_genuine_token()
+    }
+
     /// Replaces the subscription of this client.
     pub fn subscribe(&mut self, query: &ErasedQuery, since: Since) -> Result<(), SubscribeError> {
         self.session.subscribe(query, since)

@@ -583,7 +583,7 @@ impl Dispatcher {
             return;
         };
         debug!(%id, peer = cx.replicas.address(replica).map(display), "a checked update was outdated");
-        cx.verifier.on_catch_up(value_ts, &seen);
+        cx.verifier.before_merge(value_ts, &seen);
 
         if attempts.is_renewable() {
             let bytes = encode(cx, self.front_end.id, &self.state.ts, &renewed);

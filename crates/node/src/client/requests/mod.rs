@@ -617,12 +617,12 @@ impl Requests {
             && self.dispatcher.awaits(*id)
         {
             if let Some(value_ts) = value_ts {
-                // `on_catch_up` may keep its argument as a claim to verify, so that must also cover the
+                // `before_merge` may keep its argument as a claim to verify, so that must also cover the
                 // reply's own timestamp. The session's token would otherwise have an unsigned part, and be
                 // rejected as forged.
                 let mut learnt = value_ts.clone();
                 learnt.merge(ts);
-                cx.verifier.on_catch_up(&learnt, self.seen());
+                cx.verifier.before_merge(&learnt, self.seen());
                 self.dispatcher.observe(value_ts);
             }
             if let Some(recent) = &mut self.recent {
@@ -944,7 +944,7 @@ impl Requests {
 
     /// Adds the updates that a catch-up has found to the session's dependencies.
     fn depend_on(&mut self, cx: &mut SessionParts<'_>, applied: &Timestamp) {
-        cx.verifier.on_catch_up(applied, self.seen());
+        cx.verifier.before_merge(applied, self.seen());
         self.dispatcher.observe(applied);
     }
 

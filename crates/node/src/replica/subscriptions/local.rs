@@ -6,6 +6,7 @@
 //! then catches up from the *feed*, the replica's buffer of recently applied updates.
 
 use crate::{
+    client::may_have_gap_between,
     protocol::{DurableState, ErasedQuery, ErasedService},
     wire::{
         Claim, Codec, Cursor, Explanation, Notification, SUBSCRIBERS_MAX, SessionError, Signer,
@@ -449,12 +450,17 @@ impl Issuer {
             Since::Now => Ok(Cursor::Session(codec.membership.zero())),
             Since::Session(token) => {
                 let claims = token.claims(codec)?;
+                let merged = Claim::merged(&claims, codec.membership.replicas.into());
                 for claim in &claims {
                     let secret = self.secret.ok_or(SessionError::Unverified)?;
                     claim.verify(&Signer::default(), secret)?;
                     self.check_claim(claim)?;
                 }
-                Ok(Cursor::Session(Claim::merged(&claims, codec.membership.replicas.into())))
+
+                if claims.iter().any(|claim| self.may_hide_loss(claim.ts(), &merged)) {
+                    return Err(SessionError::Unverified);
+                }
+                Ok(Cursor::Session(merged))
             }
             Since::Cursor(cursor) => {
                 let (point, proof) = cursor.open(codec)?;
@@ -484,6 +490,15 @@ impl Issuer {
             return Err(SessionError::Lost);
         }
         self.check_kept(claim.ts())
+    }
+
+    /// Returns whether `merged` may lie beyond a gap in which `part` has a lost update, and which this
+    /// replica has not passed yet. When it does, it checks only the merged timestamp.
+    fn may_hide_loss(&self, part: &Timestamp, merged: &Timestamp) -> bool {
+        part.entries().any(|(origin, count)| {
+            let passed = self.gaps.iter().filter(|gap| gap.origin == origin).map(|gap| gap.end);
+            count > 0 && may_have_gap_between(passed.fold(count, u64::max), merged.get(origin))
+        })
     }
 
     fn check_kept(&self, ts: &Timestamp) -> Result<(), SessionError> {
