@@ -25,4 +25,5 @@ mod recovery;
 mod simulation;
 mod stops;
 mod tokens;
+mod watches;
 mod wide_area;

@@ -540,6 +540,7 @@ impl Session {
         let context = self.requests.context(&self.replicas, &self.verifier);
         // The first choice was meant for the next request, so it passes to the other session.
         self.replicas.set_first_choice(None);
+        self.subscription.on_delegated();
         Some(context)
     }
 
@@ -1129,9 +1130,7 @@ impl Session {
 
         requests.advance(&mut cx);
 
-        // The session has seen whatever a notification reports, so later requests must depend on it.
-        let poll = subscription
-            .advance(&mut cx, |cx, token| requests.merge_token(cx.setup, cx.verifier, token));
+        let poll = subscription.advance(&mut cx, requests);
         if let Some(OutgoingPoll { to, poll }) = poll {
             let codec = self.verifier.request_codec(self.setup.codec, self.seen());
             self.send(self.subscription.poll_codec(codec), to, &Packet::Poll(poll));

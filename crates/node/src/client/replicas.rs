@@ -345,6 +345,8 @@ impl Replicas {
     /// Sets which replicas may get the requests of the session.
     pub fn set_route(&mut self, route: Route) {
         self.route = route;
+        // A first choice from before would take the next request off the new route.
+        self.first_choice = self.first_choice.filter(|first| self.is_on_route(*first));
     }
 
     /// Returns whether each update is initially sent to a single replica. Checked updates (see
@@ -396,9 +398,19 @@ impl Replicas {
         self.first_choice = replica;
     }
 
+    /// Returns the replica from which the session has got its latest updates, or to which it has just moved.
+    pub fn last_used(&self) -> Option<Contact> {
+        self.first_choice.or(self.current)
+    }
+
     /// Returns whether a request must wait for a status, which shows the nearest replica.
     pub fn is_searching_nearest(&self) -> bool {
         self.is_searching && self.may_choose() && self.directory.in_use().count() > 1
+    }
+
+    /// Returns whether the session may use more than one replica.
+    pub fn has_choice(&self) -> bool {
+        self.route == Route::Fastest && self.directory.in_use().count() > 1
     }
 
     /// Returns whether the session chooses its replicas by their response times.
@@ -622,9 +634,10 @@ impl Replicas {
         reaches_majority && gets_ordered_updates
     }
 
-    /// Penalises a replica that reaches no quorum, but only if another member has a quorum and all updates in
-    /// `seen`. If the client is partitioned together with the replica, it thus keeps using it.
-    pub fn leave_isolated(&mut self, isolated: Contact, seen: &Timestamp) {
+    /// Moves the session away from a replica that reaches no quorum, but only if a status shows another
+    /// member with a quorum and all updates in `seen`. Returns whether there is one. If the client is
+    /// partitioned together with the replica, it thus keeps using it.
+    pub fn leave_isolated(&mut self, isolated: Contact, seen: &Timestamp) -> bool {
         let mut alternatives = Vec::new();
         for (replica, status) in self.statuses() {
             let is_other_member = replica != isolated && self.directory.is_member(replica);
@@ -632,13 +645,13 @@ impl Replicas {
                 alternatives.push(replica);
             }
         }
+        let Some(better) = self.fastest(alternatives.into_iter()) else { return false };
 
-        match self.fastest(alternatives.into_iter()) {
-            // Exceed the better member's cost, which can still include a penalty from an earlier failure.
-            Some(better) => self.stats[isolated.index()].penalty = self.cost(better) + PENALTY_MIN,
-            // The statuses may be missing or old. With new ones, the next call may find an alternative.
-            None => self.request_all_statuses(),
-        }
+        // Exceed the better member's cost, which can still include a penalty from an earlier failure.
+        self.stats[isolated.index()].penalty = self.cost(better) + PENALTY_MIN;
+        // The first choice also reaches the sender of posted updates, which has penalties of its own.
+        self.first_choice = Some(better);
+        true
     }
 
     /// Returns whether the response time of a replica is known.
@@ -879,8 +892,7 @@ impl Replicas {
     /// Returns when a session in use has to call [`Replicas::probe`], or `None` if it has no choice of
     /// replicas.
     pub fn probe_deadline(&self) -> Option<Duration> {
-        let has_choice = self.route == Route::Fastest && self.directory.in_use().count() > 1;
-        if has_choice { Some(self.probe_at) } else { None }
+        if self.has_choice() { Some(self.probe_at) } else { None }
     }
 
     /// Asks the next few replicas for their status, to measure their response times.

@@ -11,11 +11,18 @@
 //!    slow consumer causes no backlog.
 //! 2. **Polling.** The poll goes to the fastest replica that the session's [`Route`] allows. If no
 //!    notification arrives in time, that replica is *penalised*, so that others count as faster, and the next
-//!    attempt begins. Once the attempts exceed the session's timeout, the waiting operations fail, but the
-//!    cursor stays.
+//!    attempt goes to the first one whose status shows that it can take over. Once the attempts exceed the
+//!    session's timeout, the waiting operations fail, but the cursor stays.
 //! 3. **Delivery.** A notification advances the cursor and ends all waiting operations. The subscription is
 //!    idle until the caller has taken the notification and waits again. A *progress notification* has no news
 //!    but the cursor, so most of these are skipped, and polling continues.
+//!
+//! # Partitions
+//!
+//! The session depends on each cursor. If its requests use one side of a partition and its polls the other,
+//! it is *split*: no replica has all of its dependencies. So the subscription *follows* the session, which
+//! means that it discards a reply that could split it, and polls the replica of the requests instead. And it
+//! leaves an isolated replica only together with the session.
 //!
 //! # Terms
 //!
@@ -29,12 +36,12 @@
 
 use crate::{
     client::{
-        ClientError, Completion, Contact, OperationId, Output, Replicas, Route, SessionParts,
+        ClientError, Completion, Contact, OperationId, Output, Replicas, Requests, Route,
+        SessionParts,
     },
     wire::{
-        Claim, Codec, CursorProof, Explanation, Header, Notification, NotificationKind,
-        POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError, PollResult, ResumePoint,
-        SessionError, SessionToken,
+        Claim, Codec, CursorProof, Explanation, Header, Notification, NotificationKind, POLL_HELD_FOR,
+        PROGRESS_INTERVAL_MIN, Poll, PollError, PollResult, ResumePoint,
     },
 };
 use chinwag_proto::{
@@ -53,6 +60,10 @@ use tracing::debug;
 /// The minimum time to wait for a reply beyond [`POLL_HELD_FOR`]. Replicas release polls in batches, so a
 /// reply can be slightly late.
 const REPLY_TIMEOUT_MIN: Duration = Duration::from_millis(100);
+
+/// How many replies in a row the subscription discards to follow the session. A session that changes its
+/// replica with each request, such as between a read replica and a member, would otherwise starve it.
+const FOLLOWS_MAX: u32 = 2;
 
 /// A session's subscription, and the operations that wait for it.
 #[derive(Default)]
@@ -101,6 +112,15 @@ struct PollState {
     reported_updates: Option<u128>,
     /// Whether the last notification came from an isolated replica.
     is_isolated: bool,
+    /// The isolated replica of the last notification, while the session looks for a chance to leave it.
+    leaving: Option<Contact>,
+    /// Whether another session has sent a request for this one since the last notification. Only a later
+    /// cursor is sure to cover that request.
+    has_delegated: bool,
+    /// The number of replies that were discarded since the last notification, to follow the session.
+    follows: u32,
+    /// The replicas that have not served the current poll in time, apart from those that were down.
+    unhelpful: BTreeSet<Contact>,
 }
 
 /// One attempt to get a reply to a poll. It has a deadline even if the poll could not be sent, so that a
@@ -119,6 +139,8 @@ enum Receiver {
     Replica(Contact),
     /// The poll waits for the first status, whose sender counts as the nearest replica.
     AwaitsNearest,
+    /// After a timeout, the poll waits briefly for the status of a replica that can take over.
+    AwaitsSuccessor,
     /// The session knows no replica that could get the poll.
     Unknown,
 }
@@ -178,6 +200,10 @@ impl Subscription {
             refusal: None,
             reported_updates,
             is_isolated: false,
+            leaving: None,
+            has_delegated: false,
+            follows: 0,
+            unhelpful: BTreeSet::new(),
         });
     }
 
@@ -312,6 +338,14 @@ impl Subscription {
         }
     }
 
+    /// Notes that another session sends a request for this one, which may tie both to their replica.
+    pub fn on_delegated(&mut self) {
+        if let Some(state) = &mut self.state {
+            state.has_delegated = true;
+            state.leaving = None;
+        }
+    }
+
     /// Makes the poll due if its replica has left, or if it had none.
     pub fn on_members_changed(&mut self, replicas: &Replicas) {
         let Some(state) = &mut self.state else { return };
@@ -321,7 +355,7 @@ impl Subscription {
             Receiver::Replica(replica) => {
                 replicas.is_on_route(replica) && replicas.address(replica).is_some()
             }
-            Receiver::AwaitsNearest | Receiver::Unknown => false,
+            Receiver::AwaitsNearest | Receiver::AwaitsSuccessor | Receiver::Unknown => false,
         };
         if !can_expect_reply {
             state.attempt = None;
@@ -330,18 +364,16 @@ impl Subscription {
 
     /// Ends the waiting operations if there is a notification or an error. Otherwise returns the poll to
     /// send, if one is due.
-    ///
-    /// `merge_token` adds the updates of a notification to the session's dependencies.
     pub fn advance(
         &mut self,
         cx: &mut SessionParts<'_>,
-        merge_token: impl FnOnce(&mut SessionParts<'_>, &SessionToken) -> Result<(), SessionError>,
+        requests: &mut Requests,
     ) -> Option<OutgoingPoll> {
         if self.waiting.is_empty() {
             return None;
         }
 
-        let result = match self.next_step(cx, merge_token) {
+        let result = match self.next_step(cx, requests) {
             Ok(Step::KeepWaiting) => return None,
             Ok(Step::Send(poll)) => return Some(*poll),
             Ok(Step::EndWaits) => Ok(()),
@@ -357,7 +389,7 @@ impl Subscription {
     fn next_step(
         &mut self,
         cx: &mut SessionParts<'_>,
-        merge_token: impl FnOnce(&mut SessionParts<'_>, &SessionToken) -> Result<(), SessionError>,
+        requests: &mut Requests,
     ) -> Result<Step, ClientError> {
         if self.is_session_lost {
             self.is_session_lost = false;
@@ -377,10 +409,24 @@ impl Subscription {
             && let Some(reply) = state.reply.take()
             && let Some(served) = state.read_reply(cx, reply)?
         {
+            if let Some(replica) = state.replica_to_follow(cx.replicas, requests, &served) {
+                let peer = cx.replicas.address(replica);
+                debug!(id = %state.poll.id, ?peer, "a poll follows its session");
+                state.follows += 1;
+                return Ok(state.begin_attempt(cx, Receiver::Replica(replica)));
+            }
+
             // Later requests of the session must not read older data than the subscriber has seen.
-            if merge_token(cx, served.notification.cursor.session()).is_err() {
+            let token = served.notification.cursor.session();
+            if requests.merge_token(cx.setup, cx.verifier, token).is_err() {
                 // The session cannot combine this token with those that it has, so it cannot continue.
                 return Err(ClientError::Refused(Refusal::UnknownSession));
+            }
+
+            // The replica that the requests have used so far may lack these updates.
+            if cx.replicas.last_used() != Some(served.sender) {
+                cx.replicas.set_first_choice(None);
+                requests.forget_replica();
             }
 
             self.last_poll_number += 1;
@@ -391,6 +437,7 @@ impl Subscription {
             }
         }
 
+        state.try_to_leave(cx.replicas, requests);
         state.keep_polling(cx)
     }
 }
@@ -454,6 +501,66 @@ impl PollState {
         reason.ends_session()
     }
 
+    /// Returns the replica to poll instead of accepting a notification, if that could split the session.
+    fn replica_to_follow(
+        &self,
+        replicas: &Replicas,
+        requests: &Requests,
+        served: &Served,
+    ) -> Option<Contact> {
+        let Served { sender, is_isolated, ref resume_point, .. } = *served;
+        let seen = requests.seen();
+        let has_session = resume_point.ts.covers(seen);
+        let others = || {
+            let all = replicas.directory().in_use();
+            all.filter(|replica| *replica != sender && replicas.is_on_route(*replica))
+        };
+
+        // The split is certain. A replica that still answers status requests then keeps the session, even if
+        // it does not serve the poll, so that only the subscription fails.
+        if !has_session && replicas.status(sender).is_some_and(|status| status.cannot_get(seen)) {
+            let holders = others().filter(|replica| {
+                replicas.status(*replica).is_some_and(|status| status.value_ts.covers(seen))
+            });
+            if let Some(holder) = replicas.fastest(holders) {
+                return Some(holder);
+            }
+        }
+
+        let dispatcher = requests.dispatcher();
+        if self.follows >= FOLLOWS_MAX || dispatcher.awaits_reply_from(sender) {
+            return None;
+        }
+
+        // A penalised replica may be dead or hung, and is left in any case.
+        let responsive = || others().filter(|replica| !replicas.is_penalised(*replica));
+        if let Some(awaited) = responsive().find(|replica| dispatcher.awaits_reply_from(*replica)) {
+            return Some(awaited);
+        }
+
+        // The session can move to a sender that has all its updates, unless a call is just selecting its
+        // replica. An isolated sender would cut it off from the quorum.
+        if has_session && requests.count() == 0 && !is_isolated {
+            return None;
+        }
+        responsive().find(|replica| replicas.last_used() == Some(*replica))
+    }
+
+    /// Moves the session and its poll away from an isolated replica, if another member can serve both. Such a
+    /// replica keeps answering, so no timeout would ever do that.
+    fn try_to_leave(&mut self, replicas: &mut Replicas, requests: &Requests) {
+        // The reply to a call in progress may have updates that only the isolated replica has.
+        let is_idle = requests.count() == 0 && requests.dispatcher().is_empty();
+        if let Some(isolated) = self.leaving
+            && is_idle
+            && replicas.route() == Route::Fastest
+            && replicas.leave_isolated(isolated, requests.seen())
+        {
+            self.leaving = None;
+            self.attempt = None;
+        }
+    }
+
     /// Moves the cursor past a notification, and queues what the caller should see of it.
     fn on_served(
         &mut self,
@@ -478,10 +585,14 @@ impl PollState {
         self.attempt = None;
         self.failures = 0;
         self.refusal = None;
+        self.follows = 0;
+        self.unhelpful.clear();
 
-        // An isolated replica keeps answering, so no timeout would ever move us to a better one.
-        if is_isolated && replicas.route() == Route::Fastest {
-            replicas.leave_isolated(sender, &self.poll.ts);
+        self.leaving = None;
+        let has_delegated = mem::take(&mut self.has_delegated);
+        if is_isolated && !has_delegated && replicas.route() == Route::Fastest {
+            self.leaving = Some(sender);
+            replicas.request_all_statuses();
         }
 
         // The caller must learn of isolation, because it would take the lack of news for a lack of changes.
@@ -519,18 +630,56 @@ impl PollState {
             return Err(ClientError::Refused(reason));
         }
 
-        if let Some(attempt) = &self.attempt {
-            let receiver = attempt.receiver;
-            if receiver == Receiver::AwaitsNearest && !cx.replicas.is_searching_nearest() {
-                // The poll can be sent at last. Nothing has failed.
-                return Ok(self.begin_attempt(cx));
+        let Some(Attempt { receiver, has_timed_out, .. }) = self.attempt else {
+            return Ok(self.begin_attempt(cx, select_receiver(cx.replicas)));
+        };
+
+        let next = match receiver {
+            // The poll can be sent at last. Nothing has failed.
+            Receiver::AwaitsNearest if !cx.replicas.is_searching_nearest() => {
+                select_receiver(cx.replicas)
             }
-            if !attempt.has_timed_out {
-                return Ok(Step::KeepWaiting);
+            Receiver::AwaitsSuccessor if let Some(successor) = self.successor(cx.replicas) => {
+                Receiver::Replica(successor)
             }
-            self.on_timeout(cx, receiver)?;
+            _ if !has_timed_out => return Ok(Step::KeepWaiting),
+            Receiver::AwaitsSuccessor => select_receiver(cx.replicas),
+            Receiver::Replica(replica) if cx.replicas.has_choice() => {
+                self.on_timeout(cx, receiver)?;
+                self.begin_search(cx.replicas, replica);
+                Receiver::AwaitsSuccessor
+            }
+            Receiver::Replica(_) | Receiver::AwaitsNearest | Receiver::Unknown => {
+                self.on_timeout(cx, receiver)?;
+                select_receiver(cx.replicas)
+            }
+        };
+        Ok(self.begin_attempt(cx, next))
+    }
+
+    /// Prepares the search for a successor of a replica that has not served the poll.
+    ///
+    /// The penalties are no guide, because only requests and their probes lift them. A subscriber would avoid
+    /// a replica that has restarted long ago as much as a dead one.
+    fn begin_search(&mut self, replicas: &mut Replicas, failed: Contact) {
+        // A replica that was down during the last search deserves another poll when it returns.
+        self.unhelpful.retain(|replica| replicas.status(*replica).is_some());
+        self.unhelpful.insert(failed);
+        replicas.forget_statuses();
+    }
+
+    /// Returns the fastest replica whose status shows that it can serve the poll.
+    fn successor(&self, replicas: &Replicas) -> Option<Contact> {
+        let mut candidates = Vec::new();
+        for (replica, status) in replicas.statuses() {
+            let is_wanted = replicas.is_on_route(replica)
+                && !replicas.is_avoided(replica)
+                && !self.unhelpful.contains(&replica);
+            if is_wanted && status.replica_ts.covers(&self.poll.ts) {
+                candidates.push(replica);
+            }
         }
-        Ok(self.begin_attempt(cx))
+        replicas.fastest(candidates.into_iter())
     }
 
     /// Handles an attempt that has timed out. Fails if the attempts have used up the session's timeout.
@@ -583,15 +732,18 @@ impl PollState {
         }
     }
 
-    /// Selects a replica for the poll, and starts the timer for its reply.
-    fn begin_attempt(&mut self, cx: &mut SessionParts<'_>) -> Step {
-        let receiver = select_receiver(cx.replicas);
-        let deadline = cx.now + poll_timeout(cx);
+    /// Sends the poll to its receiver, if there is one, and starts the timer for the reply.
+    fn begin_attempt(&mut self, cx: &mut SessionParts<'_>, receiver: Receiver) -> Step {
+        let mut deadline = cx.now + poll_timeout(cx);
+        if receiver == Receiver::AwaitsSuccessor {
+            // No replica holds a status request.
+            deadline -= POLL_HELD_FOR;
+        }
         self.attempt = Some(Attempt { receiver, began_at: cx.now, deadline, has_timed_out: false });
 
         let needs_statuses = match receiver {
             Receiver::Replica(_) => false,
-            Receiver::AwaitsNearest => true,
+            Receiver::AwaitsNearest | Receiver::AwaitsSuccessor => true,
             // The id on the route may belong to a new member, and any status reveals a newer configuration.
             Receiver::Unknown => cx.replicas.route() != Route::Fastest,
         };

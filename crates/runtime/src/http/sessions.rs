@@ -414,6 +414,14 @@ impl Sessions {
         Ok(client)
     }
 
+    /// Opens the session of a gateway's watch, which begins at the replica that serves the requests.
+    pub async fn connect_for_watch(&self) -> Result<AsyncConnection, ConnectError> {
+        let client = self.connect().await?;
+        let knowledge = lock(&self.knowledge);
+        client.with_session(|session| knowledge.suggest_replica(session));
+        Ok(client)
+    }
+
     /// Refuses all further requests, because the replica in this process has ended.
     pub fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
@@ -426,7 +434,10 @@ impl Sessions {
     pub fn exchange_configuration(&self, client: &AsyncConnection) {
         if self.member.is_none() {
             let mut knowledge = lock(&self.knowledge);
-            client.with_session(|session| knowledge.exchange_timelines(session));
+            client.with_session(|session| {
+                knowledge.exchange_timelines(session);
+                knowledge.note_replica(session);
+            });
         }
         if self.in_process.is_none() {
             let mut knowledge = lock(&self.knowledge);

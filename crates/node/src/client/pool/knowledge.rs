@@ -1,7 +1,7 @@
 //! Passes what one session of a server has learnt about the cluster on to the others.
 
 use crate::client::{KnownConfiguration, Session};
-use chinwag_proto::membership::Timeline;
+use chinwag_proto::{causal::ReplicaId, membership::Timeline};
 
 /// The cluster configuration and the timelines, as far as any session of a server has learnt them.
 ///
@@ -15,6 +15,8 @@ pub struct SharedKnowledge {
     last_timeline: Option<Timeline>,
     /// The latest timeline that the members have refused to follow.
     refused_timeline: Option<Timeline>,
+    /// The replica that has served the latest request.
+    last_replica: Option<ReplicaId>,
 }
 
 impl SharedKnowledge {
@@ -23,6 +25,24 @@ impl SharedKnowledge {
     pub fn suggest_timeline(&self, session: &mut Session) {
         if let Some(timeline) = self.last_timeline {
             session.guard.expect(timeline);
+        }
+    }
+
+    /// Notes the replica that a session has used for its request.
+    pub fn note_replica(&mut self, session: &Session) {
+        let Session { replicas, .. } = session;
+        if let Some(replica) = replicas.last_used() {
+            self.last_replica = replicas.directory().id_of(replica);
+        }
+    }
+
+    /// Lets the session of a watch prefer the replica of the latest request.
+    ///
+    /// The client merges the tokens of its watch with those of its requests. If these came from both sides of
+    /// a partition, no replica could serve it.
+    pub fn suggest_replica(&self, session: &mut Session) {
+        if let Some(replica) = self.last_replica {
+            session.prefer(replica);
         }
     }
 

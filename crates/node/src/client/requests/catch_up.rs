@@ -69,7 +69,8 @@ pub enum Scope {
 pub(super) struct CatchUp {
     next_request: NextRequest,
     scope: Scope,
-    /// The updates that the session had seen when the catch-up began.
+    /// The updates that the session had seen at the last poll. Concurrent calls and notifications add to
+    /// them, and can tie the session to a replica that it was about to leave.
     seen: Timestamp,
     /// The updates that the next one is meant to replace. The catch-up lasts until a member has applied them,
     /// however late it is, and needs no others.
@@ -223,7 +224,12 @@ impl CatchUp {
     /// status requests that are due.
     ///
     /// Fails if the cluster rejects the session's tokens, or has lost some of its dependencies.
-    pub fn poll(&mut self, cx: &mut SessionParts<'_>) -> Result<Option<CaughtUp>, ClientError> {
+    pub fn poll(
+        &mut self,
+        cx: &mut SessionParts<'_>,
+        seen: &Timestamp,
+    ) -> Result<Option<CaughtUp>, ClientError> {
+        self.seen.clone_from(seen);
         self.note_new_members(cx);
         self.note_first_answers(cx.now, cx.replicas);
         let is_late = cx.now >= self.late_at_min + self.round_trip(cx.replicas) * 2;

@@ -927,7 +927,7 @@ impl Requests {
         let seen = &self.dispatcher.state().ts;
         let catch_up =
             self.catch_up.get_or_insert_with(|| CatchUp::begin(cx, order, scope, seen.clone()));
-        let Some(CaughtUp { replica, applied }) = catch_up.poll(cx)? else { return Ok(None) };
+        let Some(CaughtUp { replica, applied }) = catch_up.poll(cx, seen)? else { return Ok(None) };
 
         let peer = cx.replicas.address(replica);
         trace!(client = ?self.dispatcher.client_id(), ?peer, ?scope, "caught up with a replica");
@@ -1220,7 +1220,8 @@ impl Requests {
         self.completions.push_back(completion);
     }
 
-    fn seen(&self) -> &Timestamp {
+    /// Returns the timestamp of all updates that the session has seen.
+    pub fn seen(&self) -> &Timestamp {
         &self.dispatcher.state().ts
     }
 

@@ -47,7 +47,7 @@ impl Source {
             return Ok(Self::Replica(subscription.map_err(subscribe_problem)?, local));
         }
 
-        let client = api.connect().await.map_err(|error| {
+        let client = api.connect_for_watch().await.map_err(|error| {
             let reason = format!("the gateway has no connection to its cluster: {error}");
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
         })?;
