@@ -5,7 +5,7 @@ import { ChinwagError, DeclinedError } from "./errors.js";
 import { toJson } from "./json.js";
 import { Lease } from "./lock.js";
 import { changesOfPage, checkPageOptions, PageReader, pageOfElements, pageOfEntries, pageOfItems, pageOfKeys, pageOfParts, toQuery, } from "./pages.js";
-import { nullIfDeclined } from "./problems.js";
+import { hasCode, nullIfDeclined } from "./problems.js";
 import { askReplicas, sendQuery } from "./query.js";
 import { Session } from "./session.js";
 import { blobOf, conditionsOf, decodeItem, decodeValue, putOf, withExpiry, } from "./store.js";
@@ -86,12 +86,12 @@ export class Client {
     }
     /** Returns whether the set of a key has this element. */
     async contains(key, element, options) {
-        const values = await this.#element(key, checkText(element, "element"), options);
-        return values.some((value) => value.set);
+        const values = await this.#element(key, checkText(element, "element"), "set", options);
+        return values.length > 0;
     }
     /** Returns one field of the map of a key, if it has that field. */
     async getField(key, field, options) {
-        const values = await this.#element(key, checkText(field, "field"), options);
+        const values = await this.#element(key, checkText(field, "field"), "map", options);
         return values.find((value) => value.map)?.map?.[field];
     }
     /** Returns the number of elements of the set, map or list of a key. */
@@ -343,9 +343,11 @@ export class Client {
         return new PageReader(() => this.#session, { kind, selection, ...bounds }, ask);
     }
     /** Returns the set and the map of a key that have this name, each with nothing else in it. */
-    async #element(key, name, options) {
+    async #element(key, name, type, options) {
         const query = { element: checkTexts({ key, name }) };
         const { answer } = await this.#ask(query, options);
+        if (answer.values.length && !answer.values.some((value) => value[type]))
+            throw wrongType(key, type);
         return answer.values;
     }
     #change(change, { context }, conditions = []) {
@@ -373,14 +375,23 @@ export class Client {
         if (isMissing && values.some((value) => value.too_large)) {
             // The other values stay, because a key that has only texts is not an empty collection.
             values = values.filter((value) => !value.too_large);
-            for await (const page of this.elements(key))
-                values.push(page);
+            try {
+                for await (const page of this.elements(key))
+                    values.push(page);
+            }
+            catch (error) {
+                if (!hasCode(error, "invalid_operation") || !values.length)
+                    throw error;
+            }
         }
         const matching = values.flatMap((value) => (value[type] ? [value[type]] : []));
         if (matching.length || !values.length)
             return matching;
-        throw new ChinwagError("wrong_type", `the value of ${toJson(key)} is no ${type}: read it with get`);
+        throw wrongType(key, type);
     }
+}
+function wrongType(key, type) {
+    return new ChinwagError("wrong_type", `the value of ${toJson(key)} is no ${type}: read it with get`);
 }
 function firstSession(urls, options) {
     checkOptions(options, "token", "session", "timeoutMs", "serviceVersion");

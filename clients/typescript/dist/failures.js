@@ -58,8 +58,8 @@ export class Failures {
         const present = failures.filter(({ server }) => (isInDoubt ? !server.isGone : !server.isSilent));
         if (present.some(({ error }) => BUSY_CODES.includes(error.code)))
             return undefined;
-        const refusal = failures.find(({ error }) => error.code === "no_quorum") ?? this.#unanimous(LOCAL_CODES);
-        return refusal?.error;
+        const lasting = failures.find(({ error }) => ["no_quorum", "overdue"].includes(error.code));
+        return (lasting ?? this.#unanimous(LOCAL_CODES))?.error;
     }
     /** Returns the failure of the first reachable server, if all of them have answered with such a code. */
     #unanimous(codes) {

@@ -6,6 +6,8 @@ export declare const LOCAL_CODES: string[];
 /** An error in the JSON of the API. */
 export interface Problem {
     code: string;
+    /** The cause that a replica has named. */
+    cause?: unknown;
     message: string;
     status?: number;
     may_take_effect?: boolean;
@@ -13,7 +15,7 @@ export interface Problem {
     not_issued?: boolean;
 }
 /** Returns an error of the class that tells a caller how to continue. */
-export declare function errorOf({ code, message, status }: Problem, mayTakeEffect: boolean): ChinwagError;
+export declare function errorOf(problem: Problem, mayTakeEffect: boolean): ChinwagError;
 /** Describes a response that does not come from the API, such as the error page of a proxy. */
 export declare function foreignProblem(url: string, status: number): Problem;
 export declare function hasCode(error: unknown, ...codes: string[]): error is ChinwagError;

@@ -14,10 +14,14 @@ const TRANSIENT_CODES = [
     "no_cluster",
     "no_quorum",
     "other_timeline",
+    "overdue",
     "read_only",
 ];
 /** Returns an error of the class that tells a caller how to continue. */
-export function errorOf({ code, message, status }, mayTakeEffect) {
+export function errorOf(problem, mayTakeEffect) {
+    const { message, status } = problem;
+    // The code of an overdue read is meant for clients that do not know its cause.
+    const code = problem.cause === "overdue" ? "overdue" : problem.code;
     const details = { status, mayTakeEffect };
     if (mayTakeEffect) {
         // The server's claim that the request had no effect covers only this attempt, so remove it.

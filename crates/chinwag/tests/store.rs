@@ -507,6 +507,21 @@ impl Watcher {
     }
 }
 
+/// Gives the keys of a copy whose texts expire their `current` versions, because a renewal sends no event.
+fn with_renewed_versions(
+    copy: &BTreeMap<String, Item>,
+    current: &BTreeMap<String, Item>,
+) -> BTreeMap<String, Item> {
+    let mut copy = copy.clone();
+    for (key, item) in &mut copy {
+        let expires = item.ttl_ms.is_some() || !item.earlier_ttls_ms.is_empty();
+        if expires && let Some(current) = current.get(key) {
+            item.version = current.version;
+        }
+    }
+    copy
+}
+
 fn versions(items: &BTreeMap<String, Item>) -> Vec<(&str, Version)> {
     items.values().map(|item| (&item.key[..item.key.len().min(8)], item.version)).collect()
 }
@@ -590,8 +605,9 @@ fn compare_copies(runs: u64) {
             let is_complete = watcher.cursor.as_ref().is_some_and(WatchCursor::is_complete);
             incomplete += u64::from(!is_complete);
             if is_quiet && before == scan(&cluster.value(replica)) {
-                assert_eq!(watcher.versions(), versions(&before), "seed {seed}, round {round}");
-                assert!(is_complete && watcher.copy == before, "seed {seed}, round {round}");
+                let copy = with_renewed_versions(&watcher.copy, &before);
+                assert_eq!(versions(&copy), versions(&before), "seed {seed}, round {round}");
+                assert!(is_complete && copy == before, "seed {seed}, round {round}");
                 compared += 1;
             }
         }
@@ -628,7 +644,7 @@ fn renewal_is_reported_after_a_concurrent_deletion() {
 }
 
 #[test]
-fn renewal_keeps_the_version_and_tells_no_subscriber() {
+fn renewal_changes_the_version_and_tells_no_subscriber() {
     let cluster = Cluster::<Store>::new(1);
     let writer = cluster.client();
     writer.update(put_with_ttl("p/a", "here", 60_000)).unwrap();
@@ -654,17 +670,17 @@ fn renewal_keeps_the_version_and_tells_no_subscriber() {
         (item(&writer, "p/a").version != before, told)
     };
 
-    assert_eq!(after(put_with_ttl("p/a", "here", 60_000)), (false, [false; 3]));
+    assert_eq!(after(put_with_ttl("p/a", "here", 60_000)), (true, [false; 3]));
     assert_eq!(
         after(batch([put_with_ttl("p/a", "here", 60_000), put("q", "")])),
-        (false, [false; 3])
+        (true, [false; 3])
     );
     assert_eq!(after(put_with_ttl("p/a", "here", 70_000)), (true, [true; 3]));
     assert_eq!(after(put_with_ttl("p/a", "away", 70_000)), (true, [true; 3]));
 
     let lock =
         || StoreOp::Lock { key: "p/a".into(), holder: "ann".into(), ttl_ms: 60_000, fence: None };
-    assert_eq!([after(lock()), after(lock())], [(true, [true; 3]), (false, [false; 3])]);
+    assert_eq!([after(lock()), after(lock())], [(true, [true; 3]), (true, [false; 3])]);
 }
 
 #[test]

@@ -371,7 +371,12 @@ impl<S: Service> Transport for Socket<S> {
             Ok(Packet::Message(Message::Update(_))) => Some(0),
             Ok(Packet::Message(Message::Query { .. })) => Some(1),
             Ok(Packet::StatusRequest { .. }) => Some(2),
-            Ok(Packet::Poll(_) | Packet::Relay(_) | Packet::LossesRequest | Packet::ExportRequest(_)) => None,
+            Ok(
+                Packet::Poll(_)
+                | Packet::Relay(_)
+                | Packet::LossesRequest
+                | Packet::ExportRequest(_),
+            ) => None,
             Err(_) if bytes == description::request() => None,
             other => panic!("a client sends {other:?}"),
         };

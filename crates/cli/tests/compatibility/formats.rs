@@ -93,7 +93,8 @@ fn further_listing_may_change_only_toml_files() {
 
 #[test]
 fn wire_may_only_append_packets_and_causes() {
-    let earlier = "packet: enum A, Explanation\npacket.A: u8\npacket.Explanation.1.cause: enum x\nmessage: enum M\n";
+    let earlier = "packet: enum A, Explanation\npacket.A: u8\n\
+                   packet.Explanation.1.cause: enum x\nmessage: enum M\n";
     let passes = |from, to| {
         without_new_packets("wire-1.types", earlier, &earlier.replace(from, to)) == earlier
     };

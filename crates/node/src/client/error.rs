@@ -257,7 +257,10 @@ pub enum ClientError {
     /// This includes a refused update, if another copy of it got no reply. The session does not retry after
     /// [`Refusal::ServiceFailed`], [`Refusal::Invalid`] and [`Refusal::OutsideWindow`], so its later updates
     /// can overtake this one.
-    #[error("update {id} may or may not take effect: {}", unknown_cause(*.is_ordered, *.refused, *.cause, .missing))]
+    #[error(
+        "update {id} may or may not take effect: {}",
+        unknown_cause(*.is_ordered, *.refused, *.cause, .missing)
+    )]
     OutcomeUnknown {
         /// The update.
         id: RequestId,

@@ -40,8 +40,8 @@ use crate::{
         SessionParts,
     },
     wire::{
-        Claim, Codec, CursorProof, Explanation, Header, Notification, NotificationKind, POLL_HELD_FOR,
-        PROGRESS_INTERVAL_MIN, Poll, PollError, PollResult, ResumePoint,
+        Claim, Codec, CursorProof, Explanation, Header, Notification, NotificationKind,
+        POLL_HELD_FOR, PROGRESS_INTERVAL_MIN, Poll, PollError, PollResult, ResumePoint,
     },
 };
 use chinwag_proto::{

@@ -7,8 +7,8 @@ use crate::{
     protocol::Message,
     wire::{
         AuditMessage, CaptureState, Chunk, ChunkRequest, ConfigurationReply, ConfigurationRequest,
-        Explanation, ExportRequest, InstanceId, Poll, ReadReplicaAnswer, ReadReplicaPoll, Rejection, Relay,
-        Status, ValueReport,
+        Explanation, ExportRequest, InstanceId, Poll, ReadReplicaAnswer, ReadReplicaPoll,
+        Rejection, Relay, Status, ValueReport,
     },
 };
 use chinwag_proto::{

@@ -331,20 +331,34 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Waits for one message, and returns it if it concerns the capture that `name` names.
     fn receive_reply(&mut self, name: RequestId, until: Duration) -> Option<(ReplicaId, Reply)> {
-        let wait = until.saturating_sub(self.clock.now());
-        let (at, bytes) = self.transport.receive(wait).ok()??;
         let is_ours = |id: RequestId| {
             id.client == name.client && id.serial.incarnation == name.serial.incarnation
         };
 
-        let (from, packet) = self.session.decode(at, &bytes)?;
+        let mut explained = None;
+        let (at, bytes, from, packet) = loop {
+            let wait = until.saturating_sub(self.clock.now());
+            let (at, bytes) = self.transport.receive(wait).ok()??;
+            match self.session.decode(at, &bytes)? {
+                // Its refusal follows directly.
+                (from, Packet::Explanation(id, explanation))
+                    if is_ours(id) && explained.is_none() =>
+                {
+                    explained = Some((from, explanation));
+                }
+                (from, packet) => break (at, bytes, from, packet),
+            }
+        };
+
         let reply = match packet {
             Packet::ExportReply { id, state } if is_ours(id) => Reply::State(state),
             Packet::Message(Message::QueryReply { id, ts, answer }) if is_ours(id) => {
                 Reply::Answer(id, ts, answer)
             }
             Packet::Message(Message::Refused { id, reason }) if is_ours(id) => {
-                Reply::Failed(id, ClientError::Refused(reason))
+                let explanation =
+                    explained.filter(|(sender, _)| *sender == from).map(|(_, one)| one);
+                Reply::Failed(id, ClientError::from_refusal(reason, explanation.as_ref()))
             }
             Packet::AnswerTooLarge { id, bytes } if is_ours(id) => {
                 Reply::Failed(id, ClientError::AnswerTooLarge { bytes })
@@ -411,9 +425,7 @@ impl Candidate {
     fn is_hopeless(&self) -> bool {
         match &self.obstacle {
             Some(ExportObstacle::TooOld) => true,
-            Some(ExportObstacle::Failed(error)) => {
-                !matches!(error, ClientError::Refused(Refusal::Overloaded))
-            }
+            Some(ExportObstacle::Failed(error)) => error.refusal() != Some(Refusal::Overloaded),
             Some(
                 ExportObstacle::Silent
                 | ExportObstacle::NotReady

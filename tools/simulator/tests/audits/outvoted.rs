@@ -9,7 +9,7 @@ use chinwag_node::{
     client::ClientError,
     protocol::{ConsensusMessage, ErasedQuery, Message},
     transport::Clock,
-    wire::{CaptureState, ConfigurationRequest, ExportStep, Packet, Readiness, Since},
+    wire::{CaptureState, Cause, ConfigurationRequest, ExportStep, Packet, Readiness, Since},
 };
 use chinwag_proto::{
     Refusal, Sender,
@@ -99,11 +99,7 @@ fn first_write(text: &str) -> Update<Store> {
 
 fn refusal<T>(result: Result<T, ClientError>) -> Option<Refusal> {
     match result {
-        Err(ClientError::Unavailable {
-            refusal,
-            cause: chinwag_node::wire::Cause::Outvoted,
-            ..
-        }) => Some(refusal),
+        Err(ClientError::Unavailable { refusal, cause: Cause::Outvoted, .. }) => Some(refusal),
         _ => None,
     }
 }
@@ -214,7 +210,8 @@ fn waiting_query_is_refused() {
 
     let mut replies = site.cluster.take_replies();
     replies.retain(|reply| !matches!(reply, Packet::Message(Message::UpdateReply { .. })));
-    assert_eq!(replies, [Packet::Message(Message::Refused { id, reason: Refusal::Damaged })]);
+    let refusal = Packet::Message(Message::Refused { id, reason: Refusal::Damaged });
+    assert_eq!(replies, [Packet::Explanation(id, Cause::Outvoted.into()), refusal]);
 }
 
 #[test]

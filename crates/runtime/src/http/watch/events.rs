@@ -115,7 +115,9 @@ impl From<ClientError> for End {
             error.refusal(),
             Some(Refusal::ServiceFailed | Refusal::Damaged | Refusal::OtherVersion { .. })
         );
-        if is_lasting || matches!(error, ClientError::Invalid(_) | ClientError::AnswerTooLarge { .. }) {
+        if is_lasting
+            || matches!(error, ClientError::Invalid(_) | ClientError::AnswerTooLarge { .. })
+        {
             Self::Failed(error.into())
         } else {
             Self::Interrupted(error.to_string())
