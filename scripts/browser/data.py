@@ -275,7 +275,7 @@ def renews_a_time_to_live(page, other):
     save(page, "lease", "mine")
     assert int(deadline(other, "lease")) > first
 
-    # A renewal by another client does not change the version, but the countdown follows it.
+    # A renewal by another client does not count as a change, but the countdown follows it.
     other.put("lease", "mine", ttl=3600)
     renewed = deadline(other, "lease")
     page.wait(f"document.querySelector('#stored [data-expires-ms]').dataset.expiresMs === '{renewed}'")

@@ -403,8 +403,8 @@ fn build_response(
 /// a value that it may write but not read.
 fn problem_of_update(error: ClientError, op: &ErasedOp, rights: &Rights) -> Problem {
     let revealed = match &error {
-        ClientError::Invalid(_) => ErasedService::keys_of_update(op),
-        ClientError::Declined(decline) => decline.key().map(Keys::One).into_iter().collect(),
+        ClientError::Declined(decline) if let Some(key) = decline.key() => vec![Keys::One(key)],
+        ClientError::Declined(_) | ClientError::Invalid(_) => ErasedService::keys_of_update(op),
         _ => Vec::new(),
     };
 

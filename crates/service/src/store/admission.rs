@@ -38,6 +38,13 @@ pub(super) struct CollectionUse<'a> {
     is_removal: bool,
 }
 
+/// A change that does not fit what an earlier change of its batch has written.
+pub(super) struct Mismatch<'a> {
+    /// The number of the change, counted from 1.
+    number: usize,
+    pub used: CollectionUse<'a>,
+}
+
 impl Store {
     /// Decides about an update, at a member that has applied the updates in `applied`.
     pub(super) fn admittance(
@@ -204,11 +211,19 @@ impl<'a> CollectionUse<'a> {
     }
 }
 
+impl Mismatch<'_> {
+    pub fn explain(&self) -> String {
+        format!("change {} of the batch: by then, {}", self.number, self.used.explain())
+    }
+}
+
 /// Returns the uses of collections by these changes, at the keys that they have not deleted or written
 /// before.
 ///
-/// Fails with the reason if a change does not fit what an earlier one of these changes has written.
-pub(super) fn uses_of_stored_values(changes: &[StoreOp]) -> Result<Vec<CollectionUse<'_>>, String> {
+/// Fails if a change does not fit what an earlier one of these changes has written.
+pub(super) fn uses_of_stored_values(
+    changes: &[StoreOp],
+) -> Result<Vec<CollectionUse<'_>>, Mismatch<'_>> {
     let mut uses = Vec::new();
     // The kind that each changed key has by now, which is `None` after a deletion.
     let mut kinds = BTreeMap::<&str, Option<ValueKind>>::new();
@@ -223,10 +238,7 @@ pub(super) fn uses_of_stored_values(changes: &[StoreOp]) -> Result<Vec<Collectio
         if let Some(used) = CollectionUse::from_change(change) {
             match kinds.get(used.key) {
                 Some(Some(earlier)) if *earlier != used.kind => {
-                    return Err(format!(
-                        "change {number} of the batch: by then, {}",
-                        used.explain()
-                    ));
+                    return Err(Mismatch { number, used });
                 }
                 Some(_) => {}
                 None if deleted_prefixes.iter().any(|prefix| used.key.starts_with(prefix)) => {}

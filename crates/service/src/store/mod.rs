@@ -271,7 +271,7 @@ impl Service for Store {
             check_change(change)
                 .map_err(|reason| format!("change {number} of the batch: {reason}"))?;
         }
-        uses_of_stored_values(changes).map(drop)
+        uses_of_stored_values(changes).map(drop).map_err(|mismatch| mismatch.explain())
     }
 
     fn apply(&mut self, update: AppliedUpdate<'_, StoreOp>) {
@@ -502,7 +502,11 @@ impl Service for Store {
             return StoreOp::Unexpected(failed.key().into());
         }
 
-        let uses = uses_of_stored_values(op.changes()).unwrap_or_default();
+        let uses = match uses_of_stored_values(op.changes()) {
+            Ok(uses) => uses,
+            // A member with a more lenient `validate` can forward such a batch.
+            Err(mismatch) => return StoreOp::Unexpected(mismatch.used.key.into()),
+        };
         match uses.into_iter().find(|used| self.has_other_kind(so_far, *used)) {
             Some(used) => StoreOp::Unexpected(used.key.into()),
             None => op.clone(),

@@ -1326,3 +1326,14 @@ fn only_removals_of_storable_names_free_space() {
     assert!(!removals("n".repeat(NAME_BYTES_MAX + 1)).iter().any(Store::frees_space));
     assert!(!Store::frees_space(&StoreOp::Put { key: "k".into(), value: "v".into() }));
 }
+
+#[test]
+fn leader_declines_a_batch_that_it_finds_invalid() {
+    let changes = vec![
+        StoreOp::Put { key: "a".into(), value: "text".into() },
+        StoreOp::Remove { key: "a".into(), element: "e".into() },
+    ];
+    let op = StoreOp::Batch { conditions: vec![Condition::Absent("c".into())], changes };
+
+    assert_eq!(Store::default().decide(&[], &op), StoreOp::Unexpected("a".into()));
+}

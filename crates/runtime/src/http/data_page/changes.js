@@ -4,7 +4,7 @@
 import { ask, read, sessionNumber } from "./api.js";
 import { same } from "./cards.js";
 import { confirmed } from "./controls.js";
-import { describe } from "./values.js";
+import { describe, isAbridged } from "./values.js";
 import { Viewer } from "./viewer.js";
 
 /**
@@ -65,7 +65,8 @@ async function begin(change, opened) {
   // After a repeated click, the form may have just received a value that the user has had no time to see.
   const isRepeated = same(change, last?.change);
   const isOwn = last?.change.key === key && now !== null && isResultOf(last.change, now.item);
-  const isSeen = isOwn || (opened !== null && opened.item.version === now?.item.version && !isRepeated);
+  const isSeen =
+    isOwn || (opened !== null && now !== null && isUnchanged(opened.item, now.item) && !isRepeated);
 
   // The context of the form keeps what others have written since. But it would also keep our own last
   // change, and it means nothing to another cluster.
@@ -84,6 +85,16 @@ async function begin(change, opened) {
 
   await send(change, hasContext && !isSeen ? opened : now);
   return "written";
+}
+
+/**
+ * Returns whether a key is as it was, apart from renewals of its expiring texts, which change the version.
+ *
+ * @type {(earlier: Item, now: Item) => boolean}
+ */
+export function isUnchanged(earlier, now) {
+  const mayBeRenewed = now.ttl_ms !== null && !isAbridged(now);
+  return mayBeRenewed ? same({ ...earlier, version: now.version }, now) : earlier.version === now.version;
 }
 
 /** @type {(change: Change, item: Item) => boolean} */

@@ -2,7 +2,7 @@
 
 import { hasToken, read } from "./api.js";
 import { same, say } from "./cards.js";
-import { apply, forgetLastChange, isInDoubt } from "./changes.js";
+import { apply, forgetLastChange, isInDoubt, isUnchanged } from "./changes.js";
 import { byId, confirmed, onClick, setEnabled } from "./controls.js";
 import { hasOnlyTexts, isAbridged, textsOf } from "./values.js";
 import { Viewer } from "./viewer.js";
@@ -88,7 +88,7 @@ export async function followKey(chosen, row, signal) {
   if (!now || chosen !== selected() || isChanging) return;
 
   const news = now.item.values.length ? "has changed" : "has lost its value";
-  say("outdated", now.item.version === chosen.item.version ? "" : `This key ${news} since you opened it.`);
+  say("outdated", isUnchanged(chosen.item, now.item) ? "" : `This key ${news} since you opened it.`);
   await chosen.viewer.readDeadlines(signal);
 }
 

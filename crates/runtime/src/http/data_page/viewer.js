@@ -87,7 +87,7 @@ export class Viewer {
   }
 
   /**
-   * Reads when the texts expire. Call it regularly, because a renewal does not change the key's version.
+   * Reads when the texts expire. Call it regularly, because a renewal does not count as a change.
    *
    * @param {AbortSignal} [signal]
    */
@@ -145,7 +145,7 @@ export class Viewer {
   /** @param {Range} range */
   async #addPage(range) {
     const { key } = this.#item;
-    range.total = Number((await query({ length: key })).answer.length);
+    range.total = await readLength(key);
 
     if (range.isBackward) {
       // Only the query `elements` goes backward, and it knows no deadlines.
@@ -295,3 +295,17 @@ setInterval(() => {
     patch(element, [document.createTextNode(countdown(element.dataset.expiresMs))]);
   }
 }, TICK_MS);
+
+/**
+ * Returns the number of a key's elements, which is zero if it has only a counter or texts.
+ *
+ * @type {(key: string) => Promise<number>}
+ */
+async function readLength(key) {
+  try {
+    return Number((await query({ length: key })).answer.length);
+  } catch (error) {
+    if (error.code === "invalid_operation") return 0;
+    throw error;
+  }
+}
