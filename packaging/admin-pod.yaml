@@ -18,6 +18,8 @@ spec:
       command: [sh, -c, "sleep 3600; rm -f ring"]
       env:
         - { name: CHINWAG_KEYS, value: /var/lib/chinwag/ring }
+        # A large export needs more room than the volume of the key ring has.
+        - { name: TMPDIR, value: /tmp }
       securityContext:
         allowPrivilegeEscalation: false
         readOnlyRootFilesystem: true
@@ -25,8 +27,11 @@ spec:
       volumeMounts:
         - { name: config, mountPath: /etc/chinwag, readOnly: true }
         - { name: home, mountPath: /var/lib/chinwag }
+        - { name: tmp, mountPath: /tmp }
   volumes:
     - name: config
       configMap: { name: chinwag }
     - name: home
       emptyDir: { medium: Memory, sizeLimit: 16Mi }
+    - name: tmp
+      emptyDir: {}

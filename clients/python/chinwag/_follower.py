@@ -126,9 +126,10 @@ class Follower:
     async def _take_session_to(self, server: Server) -> None:
         """Moves the session from the server that has failed the watch, unless it needs that server."""
         home = self._home
+        probed = self._session.seen
 
         # Without its server, the session is lost anyway if no other one has its updates.
-        if self._session.seen and not home.is_gone:
+        if probed and not home.is_gone:
             requests = Requests(self._session.fork(), self.requests.transport)
             requests.until = self.requests.until
             try:
@@ -139,6 +140,8 @@ class Follower:
                     raise Error("timeout", f"the session cannot follow its watch: {error}") from None
 
         is_unreachable = home.is_silent or isinstance(self._failures.last.get(home), NotSent)
+        if not (is_unreachable or home.is_gone or self._session.leave_if_idle(home, server, probed, probed)):
+            raise Error("timeout", "the session cannot follow its watch while its calls use another server")
         self.requests.leave(home, server, may_relapse=not is_unreachable)
         self._home = server
 

@@ -86,6 +86,11 @@ export declare class Session {
     }): void;
     /** Goes from an isolated server to another one that has the session's updates. Call this repeatedly. */
     leaveIsolated(isolated: Server, signal: AbortSignal): Promise<void>;
+    /**
+     * Returns whether the session may go to a server that has answered the tokens `probed`. If a call has ended
+     * since then or is in flight, only the present server may have its update.
+     */
+    isIdleSince(probed: ReadonlySet<string>): boolean;
     /** Resolves when a server has all updates of the session, and adopts its token. Use it with a fork. */
     probeAt(server: Server, { fresh, ...limits }: ProbeOptions): Promise<void>;
     /** Tries in the background to return to the preferred server. An idle client sends no probes. */

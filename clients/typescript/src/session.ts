@@ -246,6 +246,14 @@ export class Session {
     this.#searchAt = signal.aborted ? -Infinity : now() + ISOLATED_STAY_MS;
   }
 
+  /**
+   * Returns whether the session may go to a server that has answered the tokens `probed`. If a call has ended
+   * since then or is in flight, only the present server may have its update.
+   */
+  isIdleSince(probed: ReadonlySet<string>): boolean {
+    return this.callsInFlight === 0 && [...this.#seen].every((token) => probed.has(token));
+  }
+
   /** Resolves when a server has all updates of the session, and adopts its token. Use it with a fork. */
   async probeAt(server: Server, { fresh, ...limits }: ProbeOptions): Promise<void> {
     const attempt = new Attempt(this, server, limits);
@@ -301,9 +309,7 @@ export class Session {
       const fresh = tries === 0 && this.cluster.isStore;
       await fork.probeAt(server, { timeoutMs: QUORUM_CHECK_MS, fresh, signal });
 
-      // If a call has ended since the probe or is in flight, only the isolated server may have its update.
-      const isIdle = this.callsInFlight === 0 && [...this.#seen].every((token) => probed.has(token));
-      if (isIdle && this.#server === isolated) {
+      if (this.isIdleSince(probed) && this.#server === isolated) {
         this.#seen.clear();
         for (const token of fork.#seen) this.#seen.add(token);
         this.leave(isolated, server, { mayRelapse: true });

@@ -256,9 +256,10 @@ class Subscription<M extends Message> {
   async #takeSessionTo(server: Server): Promise<void> {
     const session = this.#session;
     const home = this.#home;
+    const probed = new Set(session.seen);
 
     // Without its server, the session is lost anyway if no other one has its updates.
-    if (session.seen.size > 0 && !home.isGone) {
+    if (probed.size > 0 && !home.isGone) {
       const limits = { timeoutMs: CHECK_TIMEOUT_MS + server.allowanceMs, signal: this.#signal };
       try {
         await session.fork().probeAt(server, limits);
@@ -270,6 +271,12 @@ class Subscription<M extends Message> {
     }
 
     const isUnreachable = home.isSilent || isConnectionFailure(this.#failures.lastError(home));
+    if (!isUnreachable && !home.isGone && session.server === home && !session.isIdleSince(probed)) {
+      throw new UnavailableError(
+        "timeout",
+        "the session cannot follow its watch while its calls use another server",
+      );
+    }
     session.leave(home, server, { mayRelapse: !isUnreachable });
     this.#home = server;
   }

@@ -163,6 +163,20 @@ fn children_end_when_the_guardian_is_killed() {
     assert_eq!((holder.wait().code(), has_children(&cluster)), (Some(7), false));
 }
 
+#[test]
+fn command_with_its_own_session_ends_with_a_killed_guardian() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    // The addition leaves the guardian time to report its command.
+    let child = "$CHINWAG update add count 1 >/dev/null\n\
+                 exec flock --shared alive sh -c \"echo $PPID; exec sleep 600\"";
+    let (holder, guardian) =
+        Process::spawn_json(&mut lock(&cluster, &[], "exec setsid sh child", child));
+
+    kill_process(pid(&guardian.to_string()), Signal::KILL).unwrap();
+
+    assert_eq!((holder.wait().code(), has_children(&cluster)), (Some(7), false));
+}
+
 /// `script` runs its command on a new terminal, and types its own input there.
 #[test]
 fn job_keeps_its_terminal() {

@@ -10,7 +10,7 @@ use crate::{CliError, error::exit, output::program_name};
 use clap::Args;
 use rustix::{
     io::ioctl_fionread,
-    process::{WaitStatus, setpgid},
+    process::{RawPid, WaitStatus, setpgid},
 };
 use serde::{Deserialize, Serialize};
 use signal_hook::consts::{
@@ -20,8 +20,11 @@ use std::{
     env,
     ffi::OsString,
     fs::{self, File},
-    io::{self, BufRead, BufReader, IsTerminal, PipeReader, PipeWriter, Write},
-    os::{fd::AsRawFd, unix::process::CommandExt},
+    io::{self, BufRead, BufReader, IsTerminal, PipeReader, PipeWriter, Read, Write},
+    os::{
+        fd::{AsFd, AsRawFd},
+        unix::process::CommandExt,
+    },
     path::PathBuf,
     process::{Command, ExitCode, Stdio},
     sync::{
@@ -50,6 +53,8 @@ const SIGNAL_EXIT_BASE: i32 = 128;
 pub struct GuardianArgs {
     /// The pipe with the messages of `lock`. The standard streams belong to the command.
     pipe: PathBuf,
+    /// The pipe into which the guardian writes the process number of the command.
+    report: PathBuf,
 }
 
 /// The command that the guardian runs, and how it runs it.
@@ -81,6 +86,7 @@ pub struct Guardian {
     /// The guardian with its descendants, which this process adopts if the guardian is killed.
     job: Job,
     pipe: PipeWriter,
+    report: PipeReader,
 }
 
 impl Guardian {
@@ -88,9 +94,14 @@ impl Guardian {
     pub fn start(task: Task) -> io::Result<Self> {
         let (reader, mut pipe) = io::pipe()?;
         writeln!(pipe)?;
+        let (report, reporter) = io::pipe()?;
 
         let mut command = Command::new(env::current_exe()?);
-        command.arg0(GUARDIAN).arg(GUARDIAN).arg(path_for_child(&reader)?);
+        command
+            .arg0(GUARDIAN)
+            .arg(GUARDIAN)
+            .arg(path_for_child(&reader)?)
+            .arg(path_for_child(&reporter)?);
         if !task.is_foreground {
             command.process_group(0);
             // Outside the foreground, reading from the terminal would suspend the command.
@@ -108,7 +119,7 @@ impl Guardian {
             }
             thread::sleep(START_POLL_INTERVAL);
         }
-        Ok(Self { task, job, pipe })
+        Ok(Self { task, job, pipe, report })
     }
 
     /// Starts the job, which must have ended within `remaining`.
@@ -134,14 +145,20 @@ impl Guardian {
 
     /// Stops the job, and waits until it has ended.
     pub fn stop_job(self) {
-        let Self { task, mut job, pipe } = self;
+        let Self { task, mut job, pipe, mut report } = self;
         drop(pipe);
 
         let kill_at = Instant::now() + task.grace;
         while job.command_status().is_none() && Instant::now() < kill_at {
             thread::sleep(POLL_INTERVAL);
         }
+
         // We also send SIGKILL ourselves, in case somebody has killed or paused the guardian.
+        let mut command = [0; size_of::<RawPid>()];
+        let has_report = ioctl_fionread(&report).is_ok_and(|bytes| bytes > 0);
+        if has_report && report.read_exact(&mut command).is_ok() {
+            job.set_guarded_command(RawPid::from_ne_bytes(command));
+        }
         job.kill();
     }
 
@@ -155,15 +172,15 @@ impl Guardian {
 /// Returns the path at which a child can open a pipe of this process. The child does not inherit the pipe,
 /// because it could not close that descriptor without `unsafe`, and would pass it on to the command.
 #[cfg(target_os = "linux")]
-fn path_for_child(pipe: &PipeReader) -> io::Result<PathBuf> {
-    Ok(fs::canonicalize("/proc/self/fd")?.join(pipe.as_raw_fd().to_string()))
+fn path_for_child(pipe: &impl AsFd) -> io::Result<PathBuf> {
+    Ok(fs::canonicalize("/proc/self/fd")?.join(pipe.as_fd().as_raw_fd().to_string()))
 }
 
 /// Lets the children of this process inherit a pipe, and returns the path at which they can open it.
 #[cfg(not(target_os = "linux"))]
-fn path_for_child(pipe: &PipeReader) -> io::Result<PathBuf> {
+fn path_for_child(pipe: &impl AsFd) -> io::Result<PathBuf> {
     rustix::io::fcntl_setfd(pipe, rustix::io::FdFlags::empty())?;
-    Ok(format!("/dev/fd/{}", pipe.as_raw_fd()).into())
+    Ok(format!("/dev/fd/{}", pipe.as_fd().as_raw_fd()).into())
 }
 
 /// Runs the guardian. Returns the exit code of the command, once the whole job has ended by itself.
@@ -174,6 +191,11 @@ pub fn guard(args: &GuardianArgs) -> Result<ExitCode, CliError> {
         signal_hook::flag::register(signal, Arc::default()).map_err(CliError::failed)?;
     }
 
+    // `lock` closes its end of this pipe as soon as we read the other one.
+    let mut report = File::options()
+        .write(true)
+        .open(&args.report)
+        .map_err(|error| CliError::failed(format!("{}: {error}", args.report.display())))?;
     let pipe = File::open(&args.pipe)
         .map_err(|error| CliError::failed(format!("{}: {error}", args.pipe.display())))?;
     let messages = receive(pipe);
@@ -192,6 +214,9 @@ pub fn guard(args: &GuardianArgs) -> Result<ExitCode, CliError> {
             return Ok(exit::USAGE.into());
         }
     };
+    // This fails only if `lock` has gone, which the other pipe shows too.
+    let _ = report.write_all(&job.command().to_ne_bytes());
+
     // With --foreground, we have so far shared the group of `lock`, for the command to inherit it. A signal
     // for that group must not end us together with `lock`. Only the leader of a session could fail here.
     let _ = setpgid(None, None);

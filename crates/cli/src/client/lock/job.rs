@@ -35,6 +35,8 @@ pub struct Job {
     status: Option<WaitStatus>,
     /// The guardian, whose number is also that of its process group.
     guardian: Pid,
+    /// The command that the guardian has started, as far as `lock` knows it.
+    guarded_command: Option<RawPid>,
     /// The children that this process had before the job, as after `tee log & exec chinwag lock`.
     earlier_children: BTreeSet<RawPid>,
     /// A process that the last scan has found. While it stays in the job, no further scan is needed.
@@ -84,7 +86,24 @@ impl Job {
 
         let command = Pid::from_child(&command.spawn()?);
         let guardian = guardian(command);
-        Ok(Self { command, status: None, guardian, earlier_children, last_found: None })
+        Ok(Self {
+            command,
+            status: None,
+            guardian,
+            guarded_command: None,
+            earlier_children,
+            last_found: None,
+        })
+    }
+
+    /// Notes the command that the guardian has started, which is no daemon even if it begins a session.
+    pub fn set_guarded_command(&mut self, command: RawPid) {
+        self.guarded_command = Some(command);
+    }
+
+    /// Returns the number of the process that this job has started.
+    pub fn command(&self) -> RawPid {
+        self.command.as_raw_pid()
     }
 
     /// Returns the exit status of the command, if it has ended. Its children may still run.
@@ -199,7 +218,8 @@ impl Job {
 
             // The command itself is never a daemon, so its session counts too if it begins one.
             let is_daemon = Some(process.session) != own_session
-                && process.session != self.command.as_raw_pid();
+                && process.session != self.command()
+                && Some(process.session) != self.guarded_command;
             // A daemon may never reap its zombies. One of ours counts until we have reaped it, because it may
             // have left a child that this scan has missed.
             let has_ended = process.is_zombie && process.parent != own;
