@@ -300,6 +300,14 @@ impl<S: Service> SharedCluster<S> {
         cluster.send(from, node_address(ReplicaId(replica)), bytes);
     }
 
+    /// Lets the replies to clients arrive in order, as on a connection, so that each refusal has its cause.
+    pub fn keep_replies_in_order(&self) {
+        let clients = self.cluster().nodes.len() as u16;
+        for replica in 0..clients {
+            self.network().fixed.insert((replica, clients), 500);
+        }
+    }
+
     /// Takes the packets that wait for any client.
     pub fn take_replies(&self) -> Vec<Packet> {
         let mut cluster = self.cluster();

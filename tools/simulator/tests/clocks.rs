@@ -28,6 +28,7 @@ impl Site {
     fn new() -> Self {
         let cluster = SharedCluster::starting(3);
         cluster.cluster().plan.service = STORE;
+        cluster.keep_replies_in_order();
         cluster.pass(2 * SECOND);
         Self(cluster)
     }
@@ -498,7 +499,8 @@ fn read_replica_refuses_only_overdue_values() {
         let message = Message::Query { id, prev: Timestamp::zero(3), query };
         site.0.send(Sender::FrontEnd(id.client), 3, &Packet::Message(message));
         site.0.pass(SECOND);
-        let replies = site.0.take_replies();
+        let mut replies = site.0.take_replies();
+        replies.retain(|reply| matches!(reply, Packet::Message(_)));
         assert_eq!(replies.len(), 1);
         replies[0] == Packet::Message(Message::Refused { id, reason: Refusal::NoQuorum })
     };

@@ -32,6 +32,7 @@ fn voter_with_a_full_disk_keeps_running() {
 #[test]
 fn held_reply_keeps_the_cause_of_its_decline() {
     let cluster = SharedCluster::<Store>::with_ack_replicas(3, 3);
+    cluster.keep_replies_in_order();
     cluster.pass(Duration::from_secs(2));
     let mut client = cluster.client_of(1, Duration::from_secs(10));
     client.update(StoreOp::Put { key: "k".into(), value: "text".into() }).unwrap();

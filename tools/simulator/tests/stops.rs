@@ -101,6 +101,7 @@ fn unconfirmed_stop_refuses_updates_and_ends() {
         |_, _, packet| matches!(packet, Packet::Message(Message::Gossip(_)));
     deposit(&cluster, 0).unwrap();
 
+    cluster.keep_replies_in_order();
     begin_stop(&cluster, 0, 60_000);
 
     assert_matches!(
@@ -126,6 +127,7 @@ fn stopping_leader_finishes_its_consensus_round() {
 fn stop_refuses_no_retry_during_a_consensus_round() {
     let cluster = Bank::new(2);
     let update = |client| first_update(client, Timestamp::zero(2), BankOp::Withdraw(0));
+    cluster.keep_replies_in_order();
     cluster.isolate(&[0]);
     cluster.send_update(0, update(1));
     cluster.pass(SECOND / 10);

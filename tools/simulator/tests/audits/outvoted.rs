@@ -33,6 +33,7 @@ impl Site {
         let cluster = SharedCluster::starting(3);
         cluster.cluster().plan.service = STORE;
         cluster.set_peer_delay(3, 20);
+        cluster.keep_replies_in_order();
         let traffic = cluster.watch();
         traffic.borrow_mut().loses = |_, _, packet| is_audit(packet);
         cluster.restart_with(every::<1>);
