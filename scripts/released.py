@@ -91,12 +91,13 @@ def follow_upgrade_steps() -> None:
     """Makes the edits of the intended breaks, each of which must name a step of the changelog."""
     extract(SOURCES)
     shutil.copy(ITEMS, SOURCES)
-    section = (ROOT / "CHANGELOG.md").read_text().partition("### Upgrade\n")[2].partition("\n#")[0]
+    heading = f"Since commit `{COMMIT[:8]}`"
+    section = (ROOT / "CHANGELOG.md").read_text().partition(f"### {heading}\n")[2].partition("\n#")[0]
 
     for entry in RELEASE.get("breaks", []):
         step = " ".join(entry["step"].split())
         if not step or step not in " ".join(section.split()):
-            sys.exit(f'.ci/released.toml: the section "Upgrade" of CHANGELOG.md lacks the step "{step}"')
+            sys.exit(f'.ci/released.toml: the section "{heading}" of CHANGELOG.md lacks the step "{step}"')
 
         for edit in entry["edits"]:
             path = SOURCES / edit["file"]

@@ -51,12 +51,10 @@ items = client.read(["python/bytes", "python/none", "python/sum"])
 assert [(item.values, item.ttl) for item in items.values()] == [([bytes(range(256))], 3600), ([2**62], None)]
 
 # A request that is too large and a read of another type have their codes.
-client.insert("python/tags", "red")
 for wrong, code in [
     (lambda: client.put("python/large", "x" * 30_000_000), "request_too_large"),
     (lambda: client.get_set("python/sum"), "wrong_type"),
     (lambda: client.length("python/sum"), "invalid_operation"),
-    (lambda: client.get_field("python/tags", "red"), "wrong_type"),
 ]:
     with raises(Error) as refused:
         wrong()

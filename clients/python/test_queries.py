@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 from unittest import TestCase, mock
 
-from chinwag import AsyncClient, Change, Client, Part, Unavailable
+from chinwag import AsyncClient, Change, Client, Error, Part, Unavailable
 from chinwag._requests import Requests
 
 URL, ROOT = sys.argv[1:3]
@@ -60,7 +60,11 @@ def texts_of(pieces: Any) -> list[str]:
 def test_single_elements() -> None:
     assert [client.contains("py-q/set", name) for name in ("03", "none")] == [True, False]
     assert [client.get_field("py-q/map", name) for name in ("03", "none")] == ["03".ljust(LONG), None]
-    assert (client.contains("py-q/map", "03"), client.get_field("py-q/set", "03")) == (False, None)
+    for read, key in (client.contains, "py-q/map"), (client.get_field, "py-q/set"):
+        try:
+            raise AssertionError(f"{key} has the answer {read(key, '03')}")
+        except Error as error:
+            assert error.code == "wrong_type"
     assert [client.length(f"py-q/{key}") for key in ("set", "map", "list", "none")] == [12, 12, 12, 0]
 
 

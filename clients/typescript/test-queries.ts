@@ -52,14 +52,14 @@ assert.deepEqual(
   await Promise.all([
     client.contains("js-q/set", "03"),
     client.contains("js-q/set", "none"),
-    client.contains("js-q/map", "f03"),
+    client.contains("js-q/map", "f03").catch((error) => error.code),
     client.getField("js-q/map", "f03"),
     client.getField("js-q/map", "constructor"),
-    client.getField("js-q/set", "03"),
+    client.getField("js-q/set", "03").catch((error) => error.code),
     client.length("js-q/list"),
     client.length("js-q/none"),
   ]),
-  [true, false, false, "03".padEnd(LONG), undefined, undefined, 12, 0],
+  [true, false, "wrong_type", "03".padEnd(LONG), undefined, "wrong_type", 12, 0],
 );
 
 // The last entries take one request.

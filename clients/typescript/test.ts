@@ -78,8 +78,6 @@ const large = "x".repeat(30_000_000);
 await assert.rejects(client.put("js/large", large), { code: "request_too_large", mayTakeEffect: false });
 await assert.rejects(client.getSet("js/sum"), { code: "wrong_type", mayTakeEffect: false });
 await assert.rejects(client.length("js/sum"), { code: "invalid_operation" });
-await client.insert("js/tags", "red");
-await assert.rejects(client.getField("js/tags", "red"), { code: "wrong_type" });
 
 // `modify` keeps the time to live, unless it gets another one.
 await client.put("js/expiring", "a", { ttlMs: 600_000 });
