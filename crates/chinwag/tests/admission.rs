@@ -4,8 +4,8 @@ use chinwag::{
     ClientError, ReplicaId, Route,
     blocking::Client,
     services::{
-        Condition, Direction, ElementPage, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery,
-        StoreValue,
+        Condition, Cursor, Direction, ElementPage, ReadContext, Store, StoreAnswer, StoreOp,
+        StoreQuery, StoreValue,
     },
     subscription::Since,
     testing::Cluster,
@@ -215,6 +215,23 @@ fn query_for_elements_of_another_kind_fails() {
     });
 
     assert_eq!(served, ["text -----", "counter -----", "set ++++-", "map +++-+", "list +++--"]);
+}
+
+#[test]
+fn page_of_additions_or_concurrent_values_suits_any_kind() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+
+    for (write, after) in
+        [(put("100"), Cursor::before_counter()), (add(1), Cursor::before_values())]
+    {
+        client.update(batch([delete(), write])).unwrap();
+        let page = ElementPage { key: KEY.into(), after: Some(after), limit: None };
+
+        let answer = client.query(StoreQuery::Elements(page));
+
+        assert_matches!(answer, Ok(StoreAnswer::Elements(found)) if found.total == 0);
+    }
 }
 
 #[test]
@@ -473,5 +490,28 @@ fn true_condition_holds_behind_a_removal_in_its_round() {
         let results = tokio::join!(update(), update(), update(), update());
 
         assert_matches!(results, (Ok(_), Ok(_), Ok(_), Ok(_)));
+    });
+}
+
+#[test]
+fn emptied_set_suits_another_kind_in_the_same_round() {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    runtime.unwrap().block_on(async {
+        for next in [add(1), StoreOp::DeleteField { key: KEY.into(), field: "e".into() }] {
+            let cluster = Cluster::<Store>::new(3);
+            cluster.set_delay(SECOND / 20);
+            let client = cluster.async_client().await;
+            client.update(insert()).await.unwrap();
+            let ordered =
+                |op: StoreOp| client.update(op.only_if(Condition::Absent("other".into())));
+            ordered(insert()).await.unwrap();
+
+            // The first update occupies the leader, so that the other two wait for the same round.
+            let first = StoreOp::Delete("unrelated".into());
+            let results = tokio::join!(ordered(first), ordered(remove()), ordered(next));
+
+            assert_matches!(results, (Ok(_), Ok(_), Ok(_)));
+        }
     });
 }

@@ -1,7 +1,7 @@
 //! Tests that a session notices an update which was lost with a removed member, even if it merges that
 //! update's timestamp with one from after the removal. The merged timestamp no longer shows the loss.
 
-use crate::support::session::{own_session, run, send};
+use crate::support::session::{own_session, receive, run, send};
 use chinwag_harness::blocking::{SharedCluster, Socket};
 use chinwag_node::{
     client::{ClientError, Operation, Output, REQUEST_TIMEOUT, Route, Session},
@@ -121,6 +121,29 @@ fn session_without_a_lost_update_survives_the_removal() {
     next.merge_token(&program.session.token()).unwrap();
     assert_eq!(next.query(()).unwrap(), 1);
     program.run_at(REMAINING, update()).unwrap();
+}
+
+/// Without a signature for the reply's timestamp, the token would count as forged.
+#[test]
+fn token_still_names_its_loss_after_a_further_reply() {
+    let mut program = Program::after_update_at(REMAINING);
+    program.run_at(REMAINING, query()).unwrap();
+    let mut loser = program.cluster.client_of(REMOVED.0, REQUEST_TIMEOUT);
+    loser.update(1).unwrap();
+    program.cluster.client_of(REMAINING.0, REQUEST_TIMEOUT).update(1).unwrap();
+    let Program { cluster, session, socket } = &mut program;
+    session.submit(cluster.now(), query()).unwrap();
+    send(session, socket);
+
+    session.merge_token(&loser.token()).unwrap();
+    while session.poll_completion().map(|completion| completion.result.unwrap()).is_none() {
+        receive(cluster, session, socket);
+        send(session, socket);
+    }
+
+    let mut next = program.cluster.client_of(REMAINING.0, REQUEST_TIMEOUT);
+    next.merge_token(&program.session.token()).unwrap();
+    assert_matches!(next.query(()), Err(ClientError::Refused(Refusal::Restored)));
 }
 
 #[test]

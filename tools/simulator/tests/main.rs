@@ -6,6 +6,7 @@ mod absences;
 mod audits;
 mod blocked;
 mod busy;
+mod causes;
 mod client;
 mod clocks;
 mod end_to_end;
