@@ -146,7 +146,7 @@ fn removal_from_another_kind_fails() {
             ]
             .map(|op| client.update(op).err().map(|error| error.to_string()));
 
-            let cause = format!("key \"k\" has another kind of value, and no {wanted}");
+            let cause = format!("key \"k\" has another kind of value than a {wanted}");
             let fails =
                 results.each_ref().map(|error| error.as_ref().map(|text| text.contains(&cause)));
             assert_eq!(
@@ -287,6 +287,19 @@ fn deletion_of_another_prefix_excuses_no_kind() {
     assert_invalid(client.update(batch([other(), add(1)])), "another kind");
     assert_invalid(client.update(batch([put("5"), other(), add(1)])), "change 3 of the batch");
     assert_eq!(read(&client).0, ["100".into()]);
+}
+
+#[test]
+fn false_condition_on_the_empty_key_blames_no_member() {
+    let cluster = Cluster::<Store>::new(1);
+    let client = cluster.client();
+    let put = || StoreOp::Put { key: String::new(), value: "text".into() };
+    client.update(put()).unwrap();
+
+    let result = client.update(put().only_if(Condition::Absent(String::new())));
+
+    let error = result.unwrap_err().to_string();
+    assert!(error.contains("key \"\" does not match the condition"), "{error}");
 }
 
 #[test]

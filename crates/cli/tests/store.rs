@@ -522,12 +522,9 @@ fn commands_and_methods_read_from_the_end() {
 
     assert_eq!(printed, ["c=3\nb=2", "s\nm", "3"]);
     assert_eq!(client.keys(Page::default(), Direction::Backward).unwrap(), ["t", "s", "m"]);
+    assert_eq!(["x", "a"].map(|name| client.contains("s", name).unwrap()), [true, false]);
     assert_eq!(
-        [("s", "x"), ("m", "a")].map(|(key, name)| client.contains(key, name).unwrap()),
-        [true, false]
-    );
-    assert_eq!(
-        [("s", "x"), ("m", "a")].map(|(key, name)| client.get_field(key, name).unwrap()),
+        ["x", "a"].map(|name| client.get_field("m", name).unwrap()),
         [None, Some("1".into())]
     );
 }

@@ -101,7 +101,7 @@ fn find_kind(
     match values.into_iter().find_map(select) {
         Some(found) => Ok(Some(found)),
         None => Err(ClientError::Invalid(format!(
-            "key {key:?} has another kind of value, and no {wanted}. Read it with `get`"
+            "key {key:?} has another kind of value than a {wanted}. Read it with `get`"
         ))),
     }
 }

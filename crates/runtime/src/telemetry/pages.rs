@@ -12,12 +12,12 @@ use std::sync::Arc;
 pub const JSON: &str = "application/json";
 
 /// Why a server is not ready after a reload that has found a mistake in its token file.
-pub const INVALID_TOKENS: &str =
-    "the token file has a mistake, so the API accepts no token. The server's log has the reason";
+pub const INVALID_TOKENS: &str = "the token file is unusable, so the API accepts no token. Repair it as the \
+    server's log says, and send SIGHUP";
 
 /// Why a server is not ready after a reload that has found a mistake in its key ring.
-pub const INVALID_KEYS: &str =
-    "the key ring has a mistake, so the old keys are in use. The server's log has the reason";
+pub const INVALID_KEYS: &str = "the key ring is unusable, so the old keys are in use. Repair it as the \
+    server's log says, and send SIGHUP";
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 

@@ -90,15 +90,22 @@ impl Store {
         Admittance::Yes
     }
 
-    /// Returns the reason for a declined batch, if it is the kind of a value and no false condition.
+    /// Returns the reason for a declined update, if the decision alone would give a wrong one.
     ///
     /// The leader's decision names only the key, so this looks at the key again. If it has changed since the
     /// decision, the result describes it as it is now.
     pub(super) fn cause_of_decline(&self, asked: &StoreOp, decided: &StoreOp) -> Option<String> {
-        let (StoreOp::Batch { conditions, changes }, StoreOp::Unexpected(key)) = (asked, decided)
-        else {
-            return None;
-        };
+        let StoreOp::Unexpected(key) = decided else { return None };
+        // For the empty key, the decision equals the fence, which declines an update for other reasons.
+        if key.is_empty() && self.decide(&[], asked) == *decided {
+            return self.wrong_kind_in(asked, key).or_else(|| Self::refusal(decided));
+        }
+        self.wrong_kind_in(asked, key)
+    }
+
+    /// Returns the reason if a batch was declined because of the kind of value that this key has.
+    fn wrong_kind_in(&self, asked: &StoreOp, key: &str) -> Option<String> {
+        let StoreOp::Batch { conditions, changes } = asked else { return None };
         let mut uses = uses_of_stored_values(changes).ok()?;
         uses.retain(|used| used.key == key);
         let mismatch = uses.iter().find(|used| self.has_other_kind(&[], **used));
@@ -213,7 +220,12 @@ impl<'a> CollectionUse<'a> {
 
 impl Mismatch<'_> {
     pub fn explain(&self) -> String {
-        format!("change {} of the batch: by then, {}", self.number, self.used.explain())
+        format!(
+            "change {} of the batch does not fit {}, to which an earlier change gives another kind of \
+             value. Correct the batch",
+            self.number,
+            name(Keys::One(self.used.key))
+        )
     }
 }
 
@@ -259,7 +271,7 @@ pub(super) fn uses_of_stored_values(
 /// Returns the cause and the remedy for a query or a removal at a key without the `wanted` collection.
 fn lacks(key: &str, wanted: &str) -> String {
     format!(
-        "{} has another kind of value, and no {wanted}. Read it with `get`",
+        "{} has another kind of value than a {wanted}. Read it with `get`",
         name(Keys::One(key))
     )
 }
