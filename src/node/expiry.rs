@@ -2,7 +2,7 @@
 //! without consensus. Leases need consensus, and `ordered/ticks.rs` expires them.
 //!
 //! The update names what it removes, so a wrong clock can remove a value early or late, but cannot make
-//! replicas differ.
+//! replicas differ. `time.rs` decides which clock to trust.
 
 use crate::{
     Destination, Effects,
@@ -12,54 +12,7 @@ use crate::{
     service::{Order, Recent, Service, ServicePanic},
 };
 
-/// Two clocks agree if they differ by at most this time, in milliseconds.
-pub const CLOCK_TOLERANCE_MS: u64 = 2_000;
-
-/// The time of day that a member trusts, in milliseconds since 1970.
-///
-/// The two times differ if no peer has confirmed the member's clock, or if the member distrusts it and an
-/// even number of clocks gives two medians. In these cases, values expire late rather than early.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct TrustedTime {
-    /// The member removes the values that have expired at this time.
-    pub earliest_ms: u64,
-    /// The time from which new deadlines count.
-    pub latest_ms: u64,
-    /// Whether the member's own clock differs from those of most peers.
-    pub is_own_clock_wrong: bool,
-}
-
 impl ReplicaNode {
-    /// Returns the time of a member that has read no peer's clock since its start. `certain_ms` is a time
-    /// that has surely passed. The member cannot tell a long downtime from a clock that is ahead.
-    pub fn unconfirmed_time(&self, own_ms: u64, certain_ms: u64) -> TrustedTime {
-        TrustedTime {
-            earliest_ms: self.rules.unconfirmed_expiry_ms(own_ms, certain_ms),
-            latest_ms: own_ms.max(certain_ms),
-            is_own_clock_wrong: false,
-        }
-    }
-
-    /// Returns this member's own time, or the median of all clocks if most peers disagree with it.
-    pub fn trusted_time(&self, own_ms: u64, peers_ms: &[u64]) -> TrustedTime {
-        let differing = peers_ms.iter().filter(|ms| ms.abs_diff(own_ms) > CLOCK_TOLERANCE_MS);
-        if self.rules.trusts_own_clock(differing.count(), peers_ms.len()) {
-            return TrustedTime {
-                earliest_ms: own_ms,
-                latest_ms: own_ms,
-                is_own_clock_wrong: false,
-            };
-        }
-
-        let mut all = [peers_ms, &[own_ms]].concat();
-        all.sort_unstable();
-        TrustedTime {
-            earliest_ms: all[self.rules.lower_median(all.len())],
-            latest_ms: all[all.len() / 2],
-            is_own_clock_wrong: true,
-        }
-    }
-
     /// Returns the operation that removes values which have expired at this time, if the replica has any.
     pub fn next_expiry<S: Service>(
         replica: &DurableState<S>,

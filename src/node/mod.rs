@@ -10,6 +10,7 @@
 //! | `checked_updates.rs` | writes that replace the values of other clients in one round trip |
 //! | `held_replies.rs` | replies that wait until several replicas have the update |
 //! | `expiry.rs` | the removal of values whose time to live has passed |
+//! | `time.rs` | the choice among the clocks that a member hears |
 //! | `feed.rs` | the recently applied updates, for subscribers |
 //! | `audit.rs` | the value at an agreed timestamp, so that replicas can compare their data |
 //! | `rules.rs` | the decisions that seeded bugs can replace |
@@ -24,12 +25,12 @@ mod gossip;
 mod held_replies;
 mod limits;
 mod rules;
+mod time;
 
 pub use audit::{Capture, TargetStatus};
 pub use checked_updates::CheckState;
 pub use dispatch::{ReplicaNode, ReplicaState, UpdateClass};
 pub use durable_state::{Change, DurableState};
-pub use expiry::{CLOCK_TOLERANCE_MS, TrustedTime};
 pub use feed::{Feed, Unseen};
 pub use held_replies::HeldReplies;
 pub use limits::{
@@ -37,6 +38,7 @@ pub use limits::{
     PENDING_UPDATES_MAX, STEP_RECORDS_MAX, WAITING_QUERIES_MAX,
 };
 pub use rules::NodeRules;
+pub use time::{CLOCK_TOLERANCE_MS, Clocks, KnownClock, TimeBasis, TrustedTime};
 
 use super::{Effects, Message, Sender, Timer};
 use crate::{

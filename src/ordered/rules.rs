@@ -78,14 +78,18 @@ rules! {
         earlier_ms.map_or(0, |ms| ms.saturating_add(elapsed_ms))
     }
 
-    /// A member trusts its clock unless it differs from those of most peers that the member hears from.
-    fn trusts_own_clock(differing: usize, peers: usize) -> bool { 2 * differing <= peers }
+    /// Clocks that agree give the time if they are most of those in contact. One clock confirms nothing.
+    fn is_majority_of_clocks(agreeing: usize, clocks: usize) -> bool {
+        agreeing >= 2 && 2 * agreeing > clocks
+    }
+
+    /// Without a majority, a clock gives the time only if an earlier majority has confirmed it.
+    fn counts_as_good(is_good: bool) -> bool { is_good }
 
     /// A member whose clock no peer has confirmed removes a value only if a time that has surely passed
     /// agrees.
     fn unconfirmed_expiry_ms(own_ms: u64, certain_ms: u64) -> u64 { own_ms.min(certain_ms) }
 
-    /// With an even number of clocks, expiry follows the earlier of the two medians, because removing a value
-    /// cannot be undone.
-    fn lower_median(clocks: usize) -> usize { (clocks - 1) / 2 }
+    /// Of two clocks that count alike, expiry follows the earlier one, because a removal cannot be undone.
+    fn earlier_clock_ms(one_ms: u64, other_ms: u64) -> u64 { one_ms.min(other_ms) }
 }

@@ -419,9 +419,9 @@ pub trait Service: Datum + Default {
 
     /// Returns whether this operation may compute a deadline from its [time](AppliedUpdate::time_ms).
     ///
-    /// If not, a client can save a round trip by giving the update the time of an earlier response. With a
-    /// deadline, that would make the value expire early. For a service of your own, this matters only with
-    /// an idempotency key over HTTP.
+    /// If not, a client can save a round trip by giving the update its own time, or that of an earlier
+    /// response. With a deadline, that could make the value expire early. For a service of your own, this
+    /// matters for the first update of a session, and with an idempotency key over HTTP.
     fn may_set_deadline(op: &Self::Op) -> bool {
         let _ = op;
         true

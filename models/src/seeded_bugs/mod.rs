@@ -382,13 +382,13 @@ pub const BUGS: &[Bug] = bugs! {
 
     // ---- expiry and leases ----
     "trusts a clock that its peers contradict", "each machine knows the time",
-        { ordered.trusts_own_clock: |_, _| true } => killed("expiry", "nothing expires early");
+        { ordered.is_majority_of_clocks: |_, _| true } => killed("expiry", "nothing expires early");
     "trusts its clock after a start without peers", "nobody contradicts it",
         { ordered.unconfirmed_expiry_ms: |own_ms, _| own_ms } => killed("expiry", "nothing expires early");
-    "follows the faster of two clocks", "either one is a median",
-        { ordered.lower_median: |clocks| clocks / 2 } => killed("expiry", "nothing expires early");
-    "follows the slowest clock", "then nothing expires early",
-        { ordered.lower_median: |_| 0 } => killed("expiry", "every deadline eventually passes");
+    "follows the faster of two clocks", "either one may be right",
+        { ordered.earlier_clock_ms: |one_ms, other_ms| one_ms.max(other_ms) } => killed("expiry", "nothing expires early");
+    "ignores a good clock", "then nothing expires early",
+        { ordered.counts_as_good: |_| false } => killed("expiry", "every deadline eventually passes");
     "expires values that its update has not seen", "they are overdue too",
         {} on Store(StoreBug::ExpiresUnseen) => killed("expiry-twice", "nothing expires early");
     "keeps the identifiers of its own updates", "only clients acknowledge",

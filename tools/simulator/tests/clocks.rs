@@ -1,10 +1,13 @@
 //! Tests expiry at replicas whose clocks no peer can confirm. `leases.rs` has the wrong clocks that a peer
 //! finds.
 
-use chinwag_harness::blocking::{SharedCluster, first_update};
+use chinwag_harness::{
+    blocking::{SharedCluster, first_update},
+    typed::TypedConnection,
+};
 use chinwag_model_catalogue::store::{texts, write};
 use chinwag_node::{
-    client::ClientError,
+    client::{ClientError, ClientSetup},
     protocol::{ErasedQuery, Message},
     replica::Subscription,
     wire::{Cause, Packet, Since},
@@ -51,6 +54,19 @@ impl Site {
             self.0.isolate(&[0]);
         }
         self.0.cluster().switch_on(ReplicaId(0), 0);
+        self.0.pass(5 * SECOND);
+    }
+
+    /// Restarts rm0 and rm1 after a minute, without rm2, and with the clock of rm1 far behind.
+    fn disagree_after_downtime(&self) {
+        self.0.pass(SECOND);
+        self.0.isolate(&[2]);
+        self.0.cluster().switch_off(ReplicaId(0));
+        self.0.cluster().switch_off(ReplicaId(1));
+        self.0.pass(60 * SECOND);
+        self.0.cluster().nodes[1].clock_error_ms = -9 * HOUR_MS;
+        self.0.cluster().switch_on(ReplicaId(0), 0);
+        self.0.cluster().switch_on(ReplicaId(1), 0);
         self.0.pass(5 * SECOND);
     }
 
@@ -430,14 +446,68 @@ fn clock_that_is_behind_costs_at_most_the_downtime() {
 }
 
 #[test]
-fn member_goes_by_its_own_clock_if_its_only_peer_is_behind() {
+fn one_wrong_clock_of_two_shifts_no_deadline() {
+    for (error_ms, restarts) in
+        [(-HOUR_MS, true), (HOUR_MS, true), (-HOUR_MS, false), (HOUR_MS, false)]
+    {
+        let site = Site::new();
+        site.0.cluster().switch_off(ReplicaId(2));
+        site.0.pass(10 * SECOND);
+        site.write("old", 60);
+        if restarts {
+            site.reboot(1, error_ms, false);
+        }
+        site.0.cluster().nodes[0].clock_error_ms = error_ms;
+
+        site.write("short", 5);
+        site.0.pass(4 * SECOND);
+        let before = [0, 1].map(|member| site.reads(member, "short"));
+        site.0.pass(2 * SECOND);
+
+        let after = [0, 1].map(|member| [site.reads(member, "short"), site.reads(member, "old")]);
+        let is_named = [0, 1].map(|member| site.0.host(member).status().has_wrong_clock);
+        let expected = ([Some(true); 2], [[Some(false), Some(true)]; 2], [true, false]);
+        assert_eq!((before, after, is_named), expected, "{error_ms} {restarts}");
+    }
+}
+
+#[test]
+fn member_that_wakes_shortens_no_value_and_serves_no_expired_one() {
+    let site = Site::new();
+    site.write("old", 10);
+    let now = site.0.cluster().now;
+    site.0.cluster().nodes[0].sleep(now, now + 35_000_000);
+    site.0.isolate(&[0]);
+    site.0.pass(35 * SECOND);
+
+    let old = site.reads(0, "old");
+    site.write("login", 30);
+    site.heal();
+
+    assert_ne!(old, Some(true));
+    assert_eq!(site.stored("login"), [true; 3]);
+}
+
+/// The clock of a simulated client shows the year 1970.
+#[test]
+fn client_that_never_catches_up_asks_for_the_time() {
+    let site = Site::new();
+    let (setup, socket) = site.0.socket(0);
+    let setup = ClientSetup { builds_on_latest: false, replaces_latest: false, ..setup };
+    let mut client = TypedConnection::<Store, _, _>::new(setup, socket, site.0.clone());
+
+    client.update(write("notice", "here", Some(60_000))).unwrap();
+    site.0.pass(5 * SECOND);
+
+    assert_eq!(site.stored("notice"), [true; 3]);
+}
+
+/// Both clocks count alike, so the member deletes by the earlier one.
+#[test]
+fn member_refuses_overdue_values_if_no_clock_is_good() {
     let site = Site::new();
     site.write("login", 20);
-    site.0.isolate(&[2]);
-    site.0.cluster().nodes[1].clock_error_ms = -9 * HOUR_MS;
-    site.reboot(1, 0, false);
-
-    site.0.pass(20 * SECOND);
+    site.disagree_after_downtime();
 
     // The member has a quorum, so a client that does not know the cause must keep trying.
     let result = site.0.client_of(0, 2 * SECOND).query(StoreQuery::Lookup("login".into()));
@@ -474,11 +544,9 @@ fn read_that_all_replicas_refuse_fails_at_once() {
 #[test]
 fn member_whose_only_peer_is_behind_ends_watches_of_overdue_values() {
     let site = Site::new();
-    site.write("login", 20);
+    site.write("login", 80);
     site.update(write("price", "3", None));
-    site.0.isolate(&[2]);
-    site.0.cluster().nodes[1].clock_error_ms = -9 * HOUR_MS;
-    site.reboot(1, 0, false);
+    site.disagree_after_downtime();
     let watches = ["login", "price"].map(|key| site.watch(0, key));
 
     site.0.pass(25 * SECOND);

@@ -1,8 +1,8 @@
 //! Provides the wall-clock time that a session puts into its updates.
 //!
 //! A value's time to live counts from this time. The session therefore follows the clocks of the members,
-//! because the members check their clocks against each other. It uses the unchecked local clock only until a
-//! member has answered.
+//! because the members check their clocks against each other. An update that may set a deadline waits until
+//! a member has reported its time. Other updates use the unchecked local clock until then.
 
 use crate::transport::TimeOfDay;
 use std::time::Duration;
@@ -17,6 +17,8 @@ pub(super) struct SessionClock {
     local: Option<TimeOfDay>,
     /// The time from the latest status reply of a member.
     members: Option<TimeOfDay>,
+    /// Whether the local clock has jumped ahead since that reply.
+    may_have_slept: bool,
     /// The local time at which the program created the next update, if it was queued before its submission.
     posted_ms: Option<u64>,
     /// The time that all updates carry, whenever they are sent.
@@ -27,14 +29,15 @@ impl SessionClock {
     /// Records a reading of the local wall clock, in milliseconds since 1970. If the next update has waited
     /// in a queue, `posted_ms` is the local time at which the program created it.
     pub fn set_local_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
-        // The monotonic clock stops while the machine is suspended. Add the missed time, or else values
-        // written before the next status would expire too early.
+        // The monotonic clock stops while the machine is suspended, but the local clock may also have been
+        // set. Only a member can tell. Until then we assume a sleep, because nothing expires early that way.
         if let Some(local) = self.local
             && let Some(members) = &mut self.members
         {
             let slept_ms = time_ms.saturating_sub(local.at(now));
             if slept_ms > JITTER_MS {
                 *members = TimeOfDay::new(now, members.at(now).saturating_add(slept_ms));
+                self.may_have_slept = true;
             }
         }
 
@@ -42,13 +45,14 @@ impl SessionClock {
         self.posted_ms = posted_ms;
     }
 
-    /// Returns whether a member has reported its time.
+    /// Returns whether a member has reported its time since the local clock last jumped ahead.
     pub fn follows_members(&self) -> bool {
-        self.members.is_some()
+        self.members.is_some() && !self.may_have_slept
     }
 
     /// Follows the time in a member's status that has just arrived.
     pub fn on_status(&mut self, now: Duration, time_ms: u64) {
+        self.may_have_slept = false;
         if let Some(members) = self.members {
             // A status that was longer on its way than the previous one shows a slightly earlier time.
             // Following it would move the session's time backwards.
@@ -101,6 +105,6 @@ mod tests {
         let now = Duration::from_secs(1);
         clock.set_local_time(now, 60_000, None);
 
-        assert_eq!(clock.time_ms(now), 560_000);
+        assert_eq!((clock.time_ms(now), clock.follows_members()), (560_000, false));
     }
 }

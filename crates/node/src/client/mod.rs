@@ -380,8 +380,8 @@ impl Session {
         self.clock.freeze(now)
     }
 
-    /// Sets the local wall-clock time, in milliseconds since 1970. Updates carry this time until a member
-    /// reports its own.
+    /// Sets the local wall-clock time, in milliseconds since 1970. Updates without a deadline carry this
+    /// time until a member reports its own.
     ///
     /// If the next update has waited in a queue, `posted_ms` is the local time at which the program created
     /// it.
@@ -460,8 +460,12 @@ impl Session {
         self.token_at(TokenTime::default())
     }
 
-    /// Returns a token that also contains the current time, for use in an HTTP response.
+    /// Returns a token for an HTTP response. It also contains the members' time if the session knows that,
+    /// because clients compare deadlines with it.
     pub fn token_with_time(&self, now: Duration) -> SessionToken {
+        if !self.clock.follows_members() {
+            return self.token();
+        }
         self.token_at(TokenTime { ms: self.clock.time_ms(now), is_for_update: false })
     }
 
@@ -574,7 +578,9 @@ impl Session {
     /// wall-clock time.
     pub fn adopt_catch_up(&mut self, now: Duration, context: &CausalContext) {
         self.adopt(context);
-        self.clock.on_status(now, context.time_ms);
+        if let Some(time_ms) = context.time_ms {
+            self.clock.on_status(now, time_ms);
+        }
     }
 
     /// Adopts the route and the preferred replica of another session with the same seed addresses.
@@ -1289,7 +1295,7 @@ impl Session {
     /// Splits the session into parts that can be borrowed independently. Also refreshes the time that new
     /// updates will carry, because every update is created through the result.
     fn split(&mut self, now: Duration) -> Split<'_> {
-        self.requests.dispatcher_mut().set_time(self.clock.time_ms(now));
+        self.requests.set_time(self.clock.time_ms(now), self.clock.follows_members());
 
         let Self { setup, requests, replicas, subscription, verifier, outbox, .. } = self;
         let cx = SessionParts { now, setup, replicas, verifier, outbox };

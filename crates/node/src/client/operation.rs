@@ -160,8 +160,8 @@ pub struct CausalContext {
     pub(super) issuer: Option<Issuer>,
     /// The latest period that the session knows.
     pub(super) period: Period,
-    /// The session's wall-clock time when the context was created, in milliseconds since 1970.
-    pub(super) time_ms: u64,
+    /// The members' time when the context was created, in milliseconds since 1970, if the session knew it.
+    pub(super) time_ms: Option<u64>,
 }
 
 /// The parameters of an update that reuses the session token from its client's last response.

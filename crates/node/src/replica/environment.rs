@@ -1,5 +1,5 @@
 //! Lets the *driver*, which is the event loop around the host, report what the host cannot find out without
-//! I/O: resolved addresses, round-trip times, transport errors, the time of day, and problems of the server.
+//! I/O: resolved addresses, round-trip times, transport errors, and problems of the server.
 
 use super::{DropReason, Host, Observer, role::Role};
 use crate::{
@@ -70,12 +70,6 @@ impl Host {
             let leader_changes = self.cx.observer.statistics.leader_changes();
             self.cx.observer.links_measured(&links, leader_changes);
         }
-    }
-
-    /// Sets the wall-clock time, in milliseconds since 1970. Call this before the first input, and regularly
-    /// from then on. Without it, no value expires.
-    pub fn set_time_of_day(&mut self, now: Duration, time_ms: u64) {
-        self.expiry.set_clock(now, time_ms);
     }
 
     /// Sets how many datagrams the transport has dropped by itself, for the status.

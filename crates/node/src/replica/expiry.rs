@@ -1,27 +1,21 @@
 //! Schedules the *sweeps* in which a member removes *overdue* values, whose time to live has passed.
 //!
-//! A wrong clock could remove values too early, so the member also tracks the clocks of its peers. The
-//! protocol decides which time to trust, and makes the update that removes the values.
-//!
-//! Until it has read one of these, its own clock is *unconfirmed*. It then removes values by its *certain
-//! time*: the last trusted time that it has stored, plus its uptime. A member that is cut off, and remembers
-//! no clock that agrees with its own, is in doubt too. In both cases, its clock may remove only *recent*
-//! values: those that it has written since the last update of another member, because an offset of the clock
-//! cancels out, and those that it has had for all of their time to live.
+//! A member that is alone and in doubt about the time removes old values late. But it can remove *recent*
+//! values on time: those that it has written since the last update of another member, because an offset of
+//! the clock cancels out, and those that it has had for all of their time to live.
 //!
 //! A replica that is left with overdue values refuses the queries that would read them. If it hid these
 //! values instead, a client could overwrite live data that it believes to be absent.
 //!
-//! See `src/node/expiry.rs` for these decisions, and `maintenance.rs` for the code that runs a sweep.
+//! `clock/` says what time it is, and `maintenance.rs` runs a sweep.
 
-use super::{HostError, parts::HostParts, peers::Peers};
-use crate::{storage::StoredTime, transport::TimeOfDay, wire::ClockReading};
+use super::{clock::ClusterClock, parts::HostParts, peers::Peers};
+use crate::transport::TimeOfDay;
 use chinwag_proto::{
-    causal::ReplicaId,
     node::{CLOCK_TOLERANCE_MS, TrustedTime},
     service::Recent,
 };
-use std::{collections::BTreeMap, mem, time::Duration};
+use std::{mem, time::Duration};
 use tracing::info;
 
 /// How often a member looks for overdue values. Each removal costs a write to the journal.
@@ -50,25 +44,16 @@ const RETRY_LAG_MAX_MS: u64 = 30_000;
 /// How long a replica waits for another one to remove its overdue values, before it counts as stuck.
 const REMOVAL_AWAITED_FOR: Duration = Duration::from_secs(3);
 
-/// How often a member stores its time. After a crash, its certain time is late by at most this much more than
-/// its downtime.
-const STORE_INTERVAL: Duration = Duration::from_secs(10);
-
 /// The longest time for which a starting member ignores clients, while it removes the values that expired
 /// when it was down.
 const FIRST_SWEEP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The clocks that a member knows, and the schedule of its removals.
+/// The schedule of a member's removals, and the overdue values that they have left.
 #[derive(Default)]
 pub(super) struct Expiry {
-    /// `None` until `Host::set_time_of_day` is first called.
-    own_clock: Option<TimeOfDay>,
-    peer_clocks: BTreeMap<ReplicaId, TimeOfDay>,
-    /// The times that the member has loaded or last stored.
-    stored: Option<StoredClocks>,
-    started_at: Duration,
+    /// When the replica was first told the time of day. Until then, it does not sweep.
+    started_at: Option<Duration>,
     sweep_at: Duration,
-    store_at: Duration,
     steady: Option<SteadyPeriod>,
     /// The time up to which the recent values are removed, or zero if the next sweep must search all.
     recent_swept_ms: u64,
@@ -80,17 +65,8 @@ pub(super) struct Expiry {
     has_backlog: bool,
     /// True once a sweep since the start has left no overdue values.
     has_swept: bool,
-    /// True if the member has been the only one since its start, and so has had to trust its clock.
-    was_only_member: bool,
     /// Whether the log says that the only member acts on its clock alone.
     has_reported_alone: bool,
-}
-
-/// The parts of a [`StoredTime`], which advance with the uptime.
-#[derive(Clone, Copy)]
-struct StoredClocks {
-    certain: TimeOfDay,
-    latest: TimeOfDay,
 }
 
 /// The period in which one clock has given the deadlines of all new values, and has not jumped ahead.
@@ -119,134 +95,72 @@ pub(super) struct Sweep {
 }
 
 impl Expiry {
-    pub fn start(cx: &mut HostParts) -> Self {
-        let stored = cx.journal.storage_mut().load_time();
-        Self { stored: stored.map(|time| StoredClocks::new(cx.now, time)), ..Self::default() }
+    /// Lets the sweeps begin, because the replica knows the time of day.
+    pub fn begin(&mut self, now: Duration) {
+        self.started_at.get_or_insert(now);
     }
 
-    pub fn set_clock(&mut self, now: Duration, time_ms: u64) {
-        if self.own_clock.replace(TimeOfDay::new(now, time_ms)).is_none() {
-            self.started_at = now;
-        }
-    }
-
-    /// Reads this member's clock, for the reply to a heartbeat.
-    pub fn reading(&self, now: Duration, asked_at: Duration) -> Option<ClockReading> {
-        Some(ClockReading { asked_at, time_ms: self.own_clock?.at(now) })
-    }
-
-    /// Notes the clock of a peer, unless the reply is so late that a correct clock would seem wrong.
-    pub fn on_reading(&mut self, now: Duration, peer: ReplicaId, reading: ClockReading) {
-        if let Some(round_trip) = now.checked_sub(reading.asked_at)
-            && round_trip <= Duration::from_millis(CLOCK_TOLERANCE_MS)
-        {
-            self.peer_clocks.insert(peer, TimeOfDay::new(now - round_trip / 2, reading.time_ms));
-        }
-    }
-
-    /// Returns the time to trust, given this member's clock and those of the reachable peers.
-    pub fn time(&self, cx: &HostParts, peers: &Peers) -> Option<TrustedTime> {
-        // A read replica sets no deadlines, and nothing checks its clock.
-        let own_ms = self.own_clock.filter(|_| !cx.machine.node().is_read_replica())?.at(cx.now);
-        if !self.is_confirmed(cx) {
-            let StoredTime { certain_ms, latest_ms } =
-                self.stored.map(|stored| stored.at(cx.now)).unwrap_or_default();
-            // The member may have run for some time after it stored its time.
-            let own_ms =
-                if own_ms < latest_ms { latest_ms + millis(STORE_INTERVAL) } else { own_ms };
-            return Some(cx.machine.node().unconfirmed_time(own_ms, certain_ms));
-        }
-
-        let mut peers_ms = self.times_ms(cx.now, reachable_peers(cx, peers));
-
-        // A cut must not make the member forget that its clock is ahead. The old readings may be wrong by
-        // now, so it uses only the closest: one clock cannot outvote its own, but only delay expiry.
-        if peers_ms.is_empty() {
-            let lost_ms = self.times_ms(cx.now, cx.machine.node().membership.members());
-            peers_ms.extend(lost_ms.into_iter().min_by_key(|ms| ms.abs_diff(own_ms)));
-        }
-        Some(cx.machine.node().trusted_time(own_ms, &peers_ms))
-    }
-
-    /// Returns the present times of those of these peers whose clocks have been read.
-    fn times_ms(&self, now: Duration, peers: impl Iterator<Item = ReplicaId>) -> Vec<u64> {
-        let clocks = peers.filter_map(|peer| self.peer_clocks.get(&peer));
-        clocks.map(|clock| clock.at(now)).collect()
-    }
-
-    /// Returns whether a peer could contradict the member's clock by now, or there is none to do so.
-    fn is_confirmed(&self, cx: &HostParts) -> bool {
-        !self.peer_clocks.is_empty() || self.was_only_member || is_only_member(cx)
+    /// Makes a sweep urgent, because the machine may have slept.
+    pub fn on_jump(&mut self) {
+        self.sweep_at = Duration::ZERO;
     }
 
     /// Returns for how long the replica has been running.
     pub fn uptime(&self, now: Duration) -> Duration {
-        now.saturating_sub(self.started_at)
-    }
-
-    /// Stores the time for the next start, if that is due or the member `is_stopping`.
-    pub fn store_time(
-        &mut self,
-        cx: &mut HostParts,
-        peers: &Peers,
-        is_stopping: bool,
-    ) -> Result<(), HostError> {
-        // The only member has nothing but its own clock, and one that has never had a peer knows no time.
-        let is_known = !self.peer_clocks.is_empty() || self.stored.is_some();
-        if (cx.now < self.store_at && !is_stopping) || !is_known || is_only_member(cx) {
-            return Ok(());
-        }
-        let Some(time) = self.time(cx, peers) else { return Ok(()) };
-        let TrustedTime { earliest_ms, latest_ms, .. } = time;
-        let time = match self.stored.map(|stored| stored.at(cx.now)) {
-            Some(stored) if !self.is_confirmed(cx) => stored,
-            // If two clocks disagree, the one that is behind must not replace what the member knew before.
-            Some(stored) => StoredTime {
-                certain_ms: stored.certain_ms.clamp(earliest_ms, latest_ms),
-                latest_ms,
-            },
-            None => StoredTime { certain_ms: earliest_ms, latest_ms },
-        };
-
-        self.stored = Some(StoredClocks::new(cx.now, time));
-        self.store_at = cx.now + STORE_INTERVAL;
-        Ok(cx.journal.storage_mut().store_time(time)?)
+        now.saturating_sub(self.started_at.unwrap_or_default())
     }
 
     /// Logs once if the only member removes values, because no peer can check its clock.
     pub fn on_removal(&mut self, cx: &HostParts) {
-        if is_only_member(cx) && !mem::replace(&mut self.has_reported_alone, true) {
+        let is_only_member = cx.machine.node().membership.members().count() == 1;
+        if is_only_member && !mem::replace(&mut self.has_reported_alone, true) {
             info!("this member has no peer, so it deletes expired values by its own clock alone");
         }
     }
 
-    /// Begins a sweep if one is due.
-    pub fn begin_sweep(&mut self, cx: &HostParts, peers: &Peers) -> Option<Sweep> {
-        let own_ms = self.own_clock.filter(|_| cx.now >= self.sweep_at)?.at(cx.now);
+    /// Returns whether it is time for the next sweep.
+    pub fn is_due(&self, now: Duration) -> bool {
+        self.started_at.is_some() && now >= self.sweep_at
+    }
+
+    /// Returns whether a sweep must precede the next request, because values may have expired unnoticed while
+    /// the replica was down or did not run.
+    pub fn is_urgent(&self, now: Duration) -> bool {
+        let is_late = now >= self.sweep_at + Duration::from_millis(USUAL_DELAY_MS);
+        self.delays_clients(now) || (self.started_at.is_some() && is_late)
+    }
+
+    /// Begins the sweep that is due.
+    pub fn begin_sweep(
+        &mut self,
+        cx: &HostParts,
+        peers: &Peers,
+        clock: &ClusterClock,
+    ) -> Option<Sweep> {
+        let node = cx.machine.node();
+        let own_ms = clock.own(cx.now)?.time_ms;
 
         self.has_backlog = false;
         self.sweep_at =
             cx.now + if self.delays_clients(cx.now) { BACKLOG_PAUSE } else { SWEEP_INTERVAL };
-        let Some(time) = self.time(cx, peers) else {
+        let Some(time) = clock.time(cx.now, node) else {
             return Some(Sweep {
                 cutoff_ms: None,
                 recent: None,
                 overdue_ms: own_ms.saturating_sub(USUAL_DELAY_MS),
             });
         };
-        self.was_only_member |= is_only_member(cx);
 
         // Wait one more millisecond, because the time of an update is rounded down.
         let mut delay = Duration::from_millis(1);
-        for _ in reachable_peers(cx, peers).filter(|peer| *peer < cx.machine.node().id) {
+        for _ in peers.responsive(cx.now).filter(|peer| *peer < node.id) {
             delay += STAGGER + peers.longest_round_trip();
         }
         let delayed = |ms: u64| ms.saturating_sub(millis(delay));
 
         let cutoff_ms = delayed(time.earliest_ms);
         let steady = self.continue_steady_period(cx, time);
-        let is_alone = !self.is_confirmed(cx) || reachable_peers(cx, peers).next().is_none();
-        let recent = (is_alone && time.earliest_ms < time.latest_ms).then(|| {
+        let recent = (!clock.hears_peer() && time.earliest_ms < time.latest_ms).then(|| {
             let now_ms = delayed(time.latest_ms);
             let swept_ms = self.recent_swept_ms.min(now_ms).saturating_sub(RECENT_OVERLAP_MS);
             Recent {
@@ -257,7 +171,7 @@ impl Expiry {
             }
         });
 
-        // The own clock counts, unless a majority says that it is wrong.
+        // The own clock counts, unless the member knows that it is wrong.
         let believed_ms = own_ms.clamp(time.earliest_ms, time.latest_ms);
         let usual_delay_ms = if self.delays_clients(cx.now) { 0 } else { USUAL_DELAY_MS };
         let overdue_ms = delayed(believed_ms).saturating_sub(usual_delay_ms);
@@ -340,7 +254,7 @@ impl Expiry {
     /// Returns whether clients must wait, because they could read values that expired while the member was
     /// down.
     pub fn delays_clients(&self, now: Duration) -> bool {
-        self.own_clock.is_some() && !self.has_swept && now < self.started_at + FIRST_SWEEP_TIMEOUT
+        !self.has_swept && self.started_at.is_some_and(|at| now < at + FIRST_SWEEP_TIMEOUT)
     }
 
     /// Returns when to sweep again if the last sweep has left overdue values. Other sweeps set no deadline,
@@ -350,29 +264,6 @@ impl Expiry {
     }
 }
 
-impl StoredClocks {
-    fn new(now: Duration, time: StoredTime) -> Self {
-        Self {
-            certain: TimeOfDay::new(now, time.certain_ms),
-            latest: TimeOfDay::new(now, time.latest_ms),
-        }
-    }
-
-    fn at(self, now: Duration) -> StoredTime {
-        StoredTime { certain_ms: self.certain.at(now), latest_ms: self.latest.at(now) }
-    }
-}
-
 fn millis(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
-}
-
-fn is_only_member(cx: &HostParts) -> bool {
-    cx.machine.node().membership.members().count() == 1
-}
-
-/// Returns the other members that this one is in contact with.
-fn reachable_peers(cx: &HostParts, peers: &Peers) -> impl Iterator<Item = ReplicaId> {
-    let node = cx.machine.node();
-    node.membership.members().filter(|peer| *peer != node.id && peers.is_responsive(*peer, cx.now))
 }

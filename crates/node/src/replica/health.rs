@@ -61,11 +61,11 @@ impl Host {
 
         let membership = self.cx.machine.node().membership;
         let status = self.cx.observer.statistics.status(membership, self.cx.machine.state());
-        let time = self.expiry.time(&self.cx, &self.peers);
+        let time = self.clock.time(self.cx.now, self.cx.machine.node());
 
         Status {
             time_ms: time.map(|time| time.latest_ms),
-            has_wrong_clock: time.is_some_and(|time| time.is_own_clock_wrong),
+            has_wrong_clock: self.clock.is_own_disputed(self.cx.now, self.cx.machine.node()),
             ack_replicas: self.cx.machine.settings().ack_replicas(),
             full: self.cx.journal.is_disk_full(),
             slow_sync_ms: self.cx.journal.sync_times().slow_sync_ms(self.cx.now),

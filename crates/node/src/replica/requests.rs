@@ -53,7 +53,7 @@ impl Host {
         {
             return Ok(Some(DropReason::NoMember));
         }
-        if matches!(sender, Sender::FrontEnd(_)) && self.expiry.delays_clients(envelope.now) {
+        if matches!(sender, Sender::FrontEnd(_)) && self.expiry.is_urgent(envelope.now) {
             // Clients wait until the values that expired during the downtime are removed. The timer for that
             // may not have fired yet, so try it now.
             self.sweep()?;

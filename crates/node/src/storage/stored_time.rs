@@ -1,4 +1,4 @@
-//! The file `time` of a data directory: what a member knew of the time of day. `replica/expiry.rs` says why.
+//! The file `time` of a data directory: what a member knew of the time of day. `replica/clock/` says why.
 //!
 //! The file is overwritten in place, because an earlier time or none is safe too. It has the two fields of
 //! [`StoredTime`] and then a check word, so that a torn or damaged one counts as absent.

@@ -168,6 +168,18 @@ pub enum Packet {
         /// Whether the replica has the capture.
         state: CaptureState,
     },
+    /// A member asks a peer whose clock differs from its own whether that clock is good.
+    ClockRequest {
+        /// The sender's monotonic time, which the reply echoes.
+        sent_at: Duration,
+    },
+    /// The reply to such a request.
+    ClockReply {
+        /// The sender's clock.
+        reading: ClockReading,
+        /// Whether a majority has confirmed that clock, and nothing has put it in doubt since.
+        is_good: bool,
+    },
     // The wire format grows by new variants here, because programs drop a packet that they do not know.
     //
     // `outline.rs` encodes the variants with data of the service. The skipped variants must be the last ones,
@@ -211,10 +223,10 @@ pub struct PeerReport {
     pub clock: Option<ClockReading>,
 }
 
-/// The time of day at which a peer has answered a heartbeat.
+/// The time of day at which a peer has answered a heartbeat or a request for its clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClockReading {
-    /// The `sent_at` of the heartbeat, which shows how old the reading can be.
+    /// The `sent_at` of the request, which shows how old the reading can be.
     pub asked_at: Duration,
     /// The time of day, in milliseconds since 1970.
     pub time_ms: u64,

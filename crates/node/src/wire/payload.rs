@@ -113,6 +113,8 @@ fn kind_and_name(packet: &Packet) -> (Kind, &'static str) {
         Packet::Relay(Relay::ToPeer(_)) => (Kind::ToPeer, "status request"),
         Packet::Relay(Relay::FromPeer(..)) => (Kind::ToPeer, "status"),
         Packet::Relay(Relay::ToClient { .. }) => (Kind::ToClient, "status"),
+        Packet::ClockRequest { .. } => (Kind::ToPeer, "clock request"),
+        Packet::ClockReply { .. } => (Kind::ToPeer, "clock reply"),
         Packet::Stopped => (Kind::ToPeer, "stopped"),
         Packet::Audit(_) => (Kind::ToPeer, "audit"),
         Packet::Heartbeat { .. } => (Kind::ToPeer, "heartbeat"),

@@ -122,6 +122,8 @@ pub(super) fn packet(packet: &mut Packet, sender: Sender, members: Membership) -
         | Packet::LossesRequest
         | Packet::Relay(Relay::FromClient { .. } | Relay::ToPeer(_))
         | Packet::Stopped
+        | Packet::ClockRequest { .. }
+        | Packet::ClockReply { .. }
         | Packet::ConfigurationRequest(ConfigurationRequest::Probe { .. })
         | Packet::ConfigurationReply(_)
         | Packet::Removed { .. } => Ok(()),

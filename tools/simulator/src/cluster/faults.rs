@@ -4,7 +4,11 @@
 //! and `restarts.rs` handles power losses and recovery.
 
 use super::*;
-use crate::{machine::disk::SimStorage, plan::fault::Machines, seeded_bugs::SessionBug};
+use crate::{
+    machine::{WrongClock, disk::SimStorage},
+    plan::fault::Machines,
+    seeded_bugs::SessionBug,
+};
 use chinwag_node::protocol::Update;
 use chinwag_proto::{
     causal::{RequestId, Serial},
@@ -56,6 +60,7 @@ impl<C: Checker> Cluster<C> {
         let until = now + fault.duration_ms() * 1_000;
         let node = &mut self.nodes[id.index()];
         node.down_ms = fault.duration_ms();
+        let right_clock = WrongClock { from: now, until, error_ms: 0, slew_permille: 0 };
 
         match fault {
             Fault::Crash { at_operation: 0, .. } | Fault::CrashLeader { at_operation: 0, .. } => {
@@ -98,6 +103,19 @@ impl<C: Checker> Cluster<C> {
             }
             Fault::Pause { .. } | Fault::PauseLeader { .. } => {
                 node.idle_until = node.idle_until.max(until)
+            }
+            Fault::Sleep { .. } => node.sleep(now, until),
+            Fault::ClockAhead { by_ms, .. } => {
+                node.wrong_clock =
+                    Some(WrongClock { error_ms: by_ms.cast_signed(), ..right_clock });
+            }
+            Fault::ClockBehind { by_ms, .. } => {
+                node.wrong_clock =
+                    Some(WrongClock { error_ms: -by_ms.cast_signed(), ..right_clock });
+            }
+            Fault::Slew { speed_permille, .. } => {
+                let slew_permille = speed_permille.cast_signed() - 1_000;
+                node.wrong_clock = Some(WrongClock { slew_permille, ..right_clock });
             }
             Fault::Slow { step_ms, .. } => node.slow = (step_ms, until),
             Fault::Jump { by_ms, .. } => {

@@ -11,7 +11,7 @@
 use chinwag_model_catalogue::{
     application::{Application, Op, Operations, Payload, Value, name},
     model::ServiceKind,
-    store::StoreUpdate,
+    store::{PRESENCE, StoreUpdate},
 };
 use chinwag_models::seeded_bugs::StoreBug;
 use chinwag_node::protocol::{ErasedOp, ErasedService};
@@ -405,6 +405,12 @@ impl<const VERSION: u32> Service for Versioned<VERSION> {
 
     fn recent_expiry(&self, recent: Recent) -> Option<Entry> {
         Some(Entry { op: self.0.value.recent_expiry(recent)?, ..Self::fence()? })
+    }
+
+    /// Some queries count as reads of a key that expires. Subscribers have lower numbers.
+    fn reads_overdue(&self, query: &u32, now_ms: u64) -> bool {
+        let lookup = StoreQuery::Lookup(format!("{PRESENCE}/0"));
+        query % 8 == 7 && self.0.store().is_some_and(|store| store.reads_overdue(&lookup, now_ms))
     }
 
     fn may_set_deadline(entry: &Entry) -> bool {

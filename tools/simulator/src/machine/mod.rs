@@ -347,7 +347,31 @@ pub struct Node {
     pub service: &'static ServiceVTable,
     /// The offset of its wall clock from the true time, in milliseconds.
     pub clock_error_ms: i64,
+    /// A further error of that clock, which a fault has caused.
+    pub wrong_clock: Option<WrongClock>,
     clock: Clock,
+}
+
+/// The error of a wall clock between two virtual times, which are in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct WrongClock {
+    /// When the error begins.
+    pub from: u64,
+    /// When the clock is set right.
+    pub until: u64,
+    /// The error at the beginning.
+    pub error_ms: i64,
+    /// By how many milliseconds the error grows in each second.
+    pub slew_permille: i64,
+}
+
+impl WrongClock {
+    fn error_ms(self, now: u64) -> i64 {
+        if now >= self.until {
+            return 0;
+        }
+        self.error_ms + (now - self.from).cast_signed() * self.slew_permille / 1_000_000
+    }
 }
 
 /// The monotonic clock of a replica: its reading at the virtual time `at`, both in microseconds, and its
@@ -395,6 +419,7 @@ impl Node {
             was_up: false,
             service,
             clock_error_ms: 0,
+            wrong_clock: None,
             clock: Clock { at: 0, reading: 0, speed_permille: 1_000 },
         }
     }
@@ -457,6 +482,7 @@ impl Node {
         self.may_stop = disk.disk.fails_at.is_some();
         // Each process has its own monotonic clock, which begins at zero.
         self.clock = Clock { at: now, reading: 0, speed_permille: self.clock.speed_permille };
+        self.wrong_clock.take_if(|wrong| wrong.error_ms(now) < 0 || wrong.slew_permille < 0);
 
         if let Some(name) = self.promoted.take() {
             let is_member = |service| belongs_to(&disk, &cluster.identity_of(service, name.id));
@@ -544,25 +570,34 @@ impl Node {
     /// Returns the machine's wall-clock time, in milliseconds since 1970. Simulated clients have no wall
     /// clock, so their time is far behind this.
     pub fn time_of_day_ms(&self, now: u64) -> u64 {
-        (START_TIME_MS + now / 1_000).saturating_add_signed(self.clock_error_ms)
+        let fault_ms = self.wrong_clock.map_or(0, |wrong| wrong.error_ms(now));
+        (START_TIME_MS + now / 1_000).saturating_add_signed(self.clock_error_ms + fault_ms)
     }
 
     /// Returns the reading of the machine's monotonic clock at the virtual time `now`.
     pub fn time(&self, now: u64) -> Duration {
         let Clock { at, reading, speed_permille } = self.clock;
-        Duration::from_micros(reading + (now - at) * speed_permille / 1_000)
+        Duration::from_micros(reading + now.saturating_sub(at) * speed_permille / 1_000)
     }
 
     /// Returns the time of the run at which the clock will show `time`.
     pub fn virtual_time_at(&self, now: u64, time: Duration) -> u64 {
         let wait = time.saturating_sub(self.time(now)).as_micros() as u64;
-        now + (wait * 1_000).div_ceil(self.clock.speed_permille)
+        now.max(self.clock.at) + (wait * 1_000).div_ceil(self.clock.speed_permille)
     }
 
     /// Moves the clock forward.
     pub fn jump(&mut self, now: u64, micros: u64) {
         let reading = self.time(now).as_micros() as u64 + micros;
         self.clock = Clock { at: now, reading, ..self.clock };
+    }
+
+    /// Pauses the machine, and stops its monotonic clock meanwhile.
+    pub fn sleep(&mut self, now: u64, until: u64) {
+        // No real machine falls asleep in the very microsecond of its last step.
+        self.jump(now, 1);
+        self.idle_until = self.idle_until.max(until);
+        self.clock.at = self.idle_until;
     }
 
     /// Changes the speed of the clock.

@@ -39,9 +39,9 @@ pub enum Fault {
     Pause { machine: u16, for_ms: u64 },
     /// Each step of the replica takes `step_ms`.
     Slow { machine: u16, step_ms: u64, for_ms: u64 },
-    /// The machine's clock jumps forward.
+    /// The machine's monotonic clock jumps forward.
     Jump { machine: u16, by_ms: u64, down_ms: u64 },
-    /// From now on, the machine's clock runs at `speed_permille` thousandths of the true speed.
+    /// From now on, the machine's monotonic clock runs at `speed_permille` thousandths of the true speed.
     Drift { machine: u16, speed_permille: u64, down_ms: u64 },
     /// The machines in `side` are partitioned from all others, unless `machine` is down.
     Partition { machine: u16, side: Machines, for_ms: u64 },
@@ -85,6 +85,15 @@ pub enum Fault {
     IsolateLeader { with: Machines, for_ms: u64 },
     /// A [`Fault::Pause`] of the present leader.
     PauseLeader { for_ms: u64 },
+    /// A [`Fault::Pause`] during which the monotonic clock stands still.
+    Sleep { machine: u16, for_ms: u64 },
+    /// The machine's wall clock is set ahead, and later back to the true time.
+    ClockAhead { machine: u16, by_ms: u64, for_ms: u64 },
+    /// The wall clock is set behind, until the fault ends or the replica restarts. A member that starts alone
+    /// cannot know that its clock is behind.
+    ClockBehind { machine: u16, by_ms: u64, for_ms: u64 },
+    /// The wall clock runs at `speed_permille` thousandths of the true speed, and is then set right.
+    Slew { machine: u16, speed_permille: u64, for_ms: u64 },
 
     // Only end-to-end runs have the kinds from here on. `Kind::is_end_to_end` relies on this order.
     /// The replica restarts with the saved copy of its disk. Unlike with [`Fault::SwapDisk`], all faults
@@ -159,6 +168,10 @@ impl Fault {
             | Lie { machine, .. }
             | Full { machine, .. }
             | Pause { machine, .. }
+            | Sleep { machine, .. }
+            | ClockAhead { machine, .. }
+            | ClockBehind { machine, .. }
+            | Slew { machine, .. }
             | Slow { machine, .. }
             | Jump { machine, .. }
             | Drift { machine, .. }
@@ -229,6 +242,10 @@ impl Fault {
             Lie { for_ms, .. }
             | Full { for_ms, .. }
             | Pause { for_ms, .. }
+            | Sleep { for_ms, .. }
+            | ClockAhead { for_ms, .. }
+            | ClockBehind { for_ms, .. }
+            | Slew { for_ms, .. }
             | Slow { for_ms, .. }
             | Partition { for_ms, .. }
             | OneWay { for_ms, .. }
@@ -266,6 +283,11 @@ impl Kind {
     /// Returns whether the fault affects a client and not a replica.
     pub fn targets_client(self) -> bool {
         matches!(self, Kind::Roam | Kind::Vanish | Kind::Return | Kind::Renew)
+    }
+
+    /// Returns whether the fault makes a wall clock wrong, or the readings of other clocks.
+    pub fn disturbs_time_of_day(self) -> bool {
+        matches!(self, Kind::Sleep | Kind::ClockAhead | Kind::ClockBehind | Kind::Slew)
     }
 
     /// Returns whether only end-to-end runs have the fault.

@@ -223,6 +223,10 @@ impl Columns {
             Kind::Isolate => Isolate { machine: target, with: Machines(amount), for_ms: duration },
             Kind::IsolateLeader => IsolateLeader { with: Machines(amount), for_ms: duration },
             Kind::PauseLeader => PauseLeader { for_ms: duration },
+            Kind::Sleep => Sleep { machine: target, for_ms: duration },
+            Kind::ClockAhead => ClockAhead { machine: target, by_ms: amount, for_ms: duration },
+            Kind::ClockBehind => ClockBehind { machine: target, by_ms: amount, for_ms: duration },
+            Kind::Slew => Slew { machine: target, speed_permille: amount, for_ms: duration },
             Kind::OldCopy => OldCopy { machine: target },
             Kind::Backup => Backup { machine: target },
             Kind::Restore => Restore { within_ms: duration },
@@ -268,7 +272,13 @@ impl From<Fault> for Columns {
             | Wipe { machine, down_ms }
             | Upgrade { machine, down_ms }
             | LoseJournal { machine, down_ms } => (machine, 0, down_ms),
-            Lie { machine, for_ms } | Pause { machine, for_ms } => (machine, 0, for_ms),
+            Lie { machine, for_ms } | Pause { machine, for_ms } | Sleep { machine, for_ms } => {
+                (machine, 0, for_ms)
+            }
+            ClockAhead { machine, by_ms, for_ms } | ClockBehind { machine, by_ms, for_ms } => {
+                (machine, by_ms, for_ms)
+            }
+            Slew { machine, speed_permille, for_ms } => (machine, speed_permille, for_ms),
             Full { machine, free_bytes, for_ms } => (machine, free_bytes, for_ms),
             Slow { machine, step_ms, for_ms } => (machine, step_ms, for_ms),
             Jump { machine, by_ms, down_ms } => (machine, by_ms, down_ms),

@@ -91,6 +91,8 @@ pub(super) struct Requests {
     has_ever_caught_up: bool,
     /// The replica to which checked updates can go.
     recent: Option<RecentReplica>,
+    /// Whether the time of new updates comes from a member, and not from the local clock.
+    has_members_time: bool,
 
     /// The identifier of the session's next request, saved while a keyed update uses the identifier of its
     /// key.
@@ -198,6 +200,7 @@ impl Requests {
             has_caught_up: false,
             has_ever_caught_up: false,
             own_id: None,
+            has_members_time: false,
             token_period: 0,
             token_time: TokenTime::default(),
             recent: None,
@@ -255,8 +258,14 @@ impl Requests {
             configuration: replicas.directory().known_configuration().cloned(),
             issuer: verifier.issuer(),
             period: self.dispatcher.state().label.period,
-            time_ms: self.dispatcher.state().label.time_ms,
+            time_ms: self.has_members_time.then_some(self.dispatcher.state().label.time_ms),
         }
+    }
+
+    /// Sets the time that new updates carry, and says whether it comes from a member.
+    pub fn set_time(&mut self, time_ms: u64, is_from_member: bool) {
+        self.dispatcher.set_time(time_ms);
+        self.has_members_time = is_from_member;
     }
 
     /// Makes all later requests depend on the updates in a token. After an error, nothing has changed.
@@ -841,12 +850,16 @@ impl Requests {
         #[cfg(feature = "seeded-bugs")]
         let replaces_latest =
             replaces_latest && !crate::seeded_bugs::RuntimeSwitch::SkipsCatchUp.is_active();
-        if !replaces_latest {
+        // A deadline must count from a member's time, which a status tells. A search that has begun must end.
+        let needs_time = (!self.has_members_time || self.catch_up.is_some())
+            && ErasedService::may_set_deadline(op);
+        if !replaces_latest && !needs_time {
             return Ok(true);
         }
 
         // A catch-up that began after this update was submitted has found all that the update must replace.
-        if self.has_caught_up && self.catch_up_serves.is_some_and(|last| id <= last) {
+        let is_served = self.has_caught_up && self.catch_up_serves.is_some_and(|last| id <= last);
+        if replaces_latest && is_served {
             return Ok(true);
         }
 
@@ -857,6 +870,10 @@ impl Requests {
         if must_fail && kind == Kind::Persistent {
             self.catch_up = None;
             return Ok(true);
+        }
+
+        if !replaces_latest {
+            return Ok(self.find_latest(cx, Some(order), Scope::Nearest)?.is_some());
         }
 
         // A busy session saves the round trip, and lets its replica check that it has missed no value.
@@ -1207,6 +1224,9 @@ impl Requests {
                 // The service may decline a fence, because it changes nothing anyway.
                 Ok(_) | Err(ClientError::Declined(_)) => Ok(Output::Done),
                 // A fence has no effect, whether it is applied later or not.
+                Err(ClientError::OutcomeUnknown { missing: Some(missing), .. }) => {
+                    Err(ClientError::DependencyUnavailable(missing))
+                }
                 Err(ClientError::OutcomeUnknown { .. }) => Err(ClientError::NoQuorum),
                 Err(error) => Err(error),
             };

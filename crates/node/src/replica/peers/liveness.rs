@@ -85,11 +85,11 @@ impl Liveness {
         self.heard = Some((now, canonical(from)));
     }
 
-    /// Records a heartbeat from the peer. If our own heartbeat is due soon, it is brought forward so that it
-    /// shares a datagram with our reply.
+    /// Records a heartbeat from the peer. Unless our last one was answered lately, ours is brought forward.
+    /// It then shares a datagram with our reply, and we learn early if one of the two clocks has changed.
     pub fn on_heartbeat(&mut self, now: Duration) {
         self.has_stopped = false;
-        if self.unanswered == 0 && self.probe_at <= now + HEARTBEAT_INTERVAL / 2 {
+        if self.unanswered == 0 && now >= self.heartbeat_replied_at + HEARTBEAT_INTERVAL / 2 {
             self.probe_at = self.probe_at.min(now);
         }
     }

@@ -15,6 +15,11 @@ impl Peers {
         !self.all[peer.index()].liveness.is_lost(now)
     }
 
+    /// Returns the other members with which this one has not lost contact.
+    pub fn responsive(&self, now: Duration) -> impl Iterator<Item = ReplicaId> {
+        self.active().filter(move |peer| !peer.liveness.is_lost(now)).map(|peer| peer.id)
+    }
+
     /// Compares the updates that this member has applied with those that its peers had when it met them.
     ///
     /// While the member `is_starting`, it expects to meet all peers, because those that return first after a

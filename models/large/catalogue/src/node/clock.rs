@@ -22,7 +22,7 @@ use crate::{
 };
 use chinwag_proto::{
     Message,
-    node::{Input, ReplicaNode, ReplicaState},
+    node::{Clocks, Input, KnownClock, ReplicaNode, ReplicaState},
     ordered::{ConsensusMessage, Phase, Proposal},
     service::Service,
 };
@@ -37,43 +37,73 @@ const FAIR_STEP_MS: u16 = 1_000;
 
 /// The wall-clock times that a replica sees locally and from its peers. All writes happen at time zero.
 pub struct Reading {
-    /// The replica's own clock, in milliseconds.
-    pub own_ms: u64,
-    /// The clocks of the peers that the replica can reach, in milliseconds.
-    pub peers_ms: &'static [u64],
-    /// The replica's certain time, if it has read no peer's clock since its start.
-    pub certain_ms: Option<u64>,
-    /// Whether an expiry is acceptable: the deadlines have really passed, or the replica has no peer whose
-    /// clock could contradict its own.
+    /// The replica's own clock.
+    own: KnownClock,
+    /// The clocks of the peers that the replica can reach, if it has read them.
+    peers: &'static [Option<KnownClock>],
+    /// The number of members, which need not be that of the model.
+    members: usize,
+    /// The replica's certain time, in milliseconds.
+    certain_ms: u64,
+    /// Whether an expiry is acceptable, because the deadlines have really passed.
     permits_expiry: bool,
+}
+
+impl Reading {
+    /// Returns a reading from before the deadlines, in a cluster of three.
+    const fn early(own: KnownClock, peers: &'static [Option<KnownClock>]) -> Self {
+        Self { own, peers, members: 3, certain_ms: 1_000, permits_expiry: false }
+    }
+
+    /// Returns a reading from after the deadlines, in a cluster of three.
+    const fn late(own: KnownClock, peers: &'static [Option<KnownClock>]) -> Self {
+        Self { permits_expiry: true, ..Self::early(own, peers) }
+    }
 }
 
 /// Prints what the clocks show, as a clause about the replica.
 impl fmt::Display for Reading {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "its clock shows {} ms", self.own_ms)?;
-        match (self.peers_ms, self.certain_ms) {
-            ([], None) => write!(f, ", and it reaches no peer"),
-            ([], Some(ms)) => {
-                write!(f, ", no peer has confirmed that, and it is sure only of {ms} ms")
-            }
-            (peers_ms, _) => write!(f, ", and those of its peers show {} ms", list(peers_ms)),
+        let show = |clock: &KnownClock| {
+            format!("{} ms{}", clock.time_ms, if clock.is_good { " (good)" } else { "" })
+        };
+
+        write!(f, "its clock shows {}", show(&self.own))?;
+        let peers: Vec<_> = self.peers.iter().flatten().map(show).collect();
+        if peers.is_empty() {
+            write!(f, ", it hears no peer, and it is sure only of {} ms", self.certain_ms)
+        } else {
+            write!(f, ", and those of its peers show {}", list(&peers))
         }
     }
 }
 
+const fn good(time_ms: u64) -> KnownClock {
+    KnownClock { time_ms, is_good: true }
+}
+
+const fn unconfirmed(time_ms: u64) -> KnownClock {
+    KnownClock { time_ms, is_good: false }
+}
+
+const BEFORE: KnownClock = unconfirmed(1_000);
+const AFTER: KnownClock = unconfirmed(60_000);
+
 /// The readings that a replica can see. After the last fault it sees only the first one, in which its own
 /// clock is slow.
-pub const READINGS: [Reading; 9] = [
-    Reading { own_ms: 0, peers_ms: &[60_000, 60_000], certain_ms: None, permits_expiry: true },
-    Reading { own_ms: 60_000, peers_ms: &[], certain_ms: None, permits_expiry: true },
-    Reading { own_ms: 1_999, peers_ms: &[], certain_ms: None, permits_expiry: false },
-    Reading { own_ms: 60_000, peers_ms: &[1_000, 1_000], certain_ms: None, permits_expiry: false },
-    Reading { own_ms: 1_000, peers_ms: &[60_000, 1_000], certain_ms: None, permits_expiry: false },
-    Reading { own_ms: 60_000, peers_ms: &[1_000], certain_ms: None, permits_expiry: false },
-    Reading { own_ms: 1_000, peers_ms: &[60_000], certain_ms: None, permits_expiry: false },
-    Reading { own_ms: 60_000, peers_ms: &[], certain_ms: Some(1_000), permits_expiry: false },
-    Reading { own_ms: 1_000, peers_ms: &[], certain_ms: Some(60_000), permits_expiry: false },
+pub const READINGS: [Reading; 12] = [
+    Reading::late(BEFORE, &[Some(good(60_000))]),
+    Reading::late(good(1_000), &[Some(AFTER), Some(AFTER)]),
+    Reading::early(good(1_999), &[]),
+    Reading::early(good(60_000), &[Some(BEFORE), Some(BEFORE)]),
+    Reading::early(BEFORE, &[Some(good(60_000)), Some(BEFORE)]),
+    Reading::early(AFTER, &[Some(good(1_000))]),
+    Reading::early(good(60_000), &[Some(good(1_000))]),
+    Reading::early(AFTER, &[Some(BEFORE)]),
+    Reading::early(BEFORE, &[Some(AFTER)]),
+    Reading::early(AFTER, &[]),
+    Reading { certain_ms: 60_000, ..Reading::early(BEFORE, &[]) },
+    Reading { members: 5, ..Reading::early(AFTER, &[Some(AFTER), None, None, None]) },
 ];
 
 /// For each lease: the milliseconds since a replica has logged it, up to [`TTL_MS`].
@@ -155,10 +185,9 @@ impl ModelReplica {
     /// Returns the expiry operation that is due at this reading, if any. It gets an unused tag, and inherits
     /// the seeded bug that the model's writes carry.
     fn expiry(&self, local: &ModelReplicaState, reading: &Reading) -> Option<Op> {
-        let time = match reading.certain_ms {
-            Some(certain_ms) => self.node.unconfirmed_time(reading.own_ms, certain_ms),
-            None => self.node.trusted_time(reading.own_ms, reading.peers_ms),
-        };
+        let &Reading { own, peers, members, certain_ms, .. } = reading;
+        let clocks = Clocks { own, peers, members, certain_ms, latest_ms: certain_ms };
+        let time = self.node.trusted_time(clocks);
         let mut op = ReplicaNode::next_expiry(&local.state.durable, time.earliest_ms).ok()??;
 
         // The two replicas of a model use alternate tags, so that their expiries never share one.

@@ -228,7 +228,7 @@ pub fn describe_event(event: &NodeEvent) -> String {
         NodeEvent::Membership(MembershipEvent::TimePasses(ms)) => format!("waits for {ms} ms"),
         NodeEvent::Membership(MembershipEvent::ReadsClocks(index)) => {
             let reading = &chinwag_model_catalogue::node::READINGS[usize::from(*index)];
-            format!("reads the time {} ms, and its peers {:?}", reading.own_ms, reading.peers_ms)
+            format!("reads the time: {reading}")
         }
         NodeEvent::Membership(MembershipEvent::Trim) => "trims its log".to_owned(),
         NodeEvent::Membership(MembershipEvent::Repair(source)) => {

@@ -114,7 +114,7 @@ impl Oracle {
             members: MembersOracle::default(),
             turns: Vec::new(),
             losses: LossOracle::default(),
-            store: StoreOracle::default(),
+            store: StoreOracle::new(plan),
             replacing: ReplacingOracle::default(),
             reads: Vec::new(),
             has_seen_fold: false,

@@ -7,15 +7,18 @@
 use crate::{
     end_to_end::ledger::Tags,
     outcome::{Counts, Feature},
+    plan::Plan,
 };
 use chinwag_model_catalogue::store::{LOCK, PAIR, PRESENCE, SETTING, texts, write};
-use chinwag_proto::service::Service;
+use chinwag_proto::{node::CLOCK_TOLERANCE_MS, service::Service};
 use chinwag_service::store::{Blob, Condition, Store, StoreAnswer, StoreOp, StoreQuery, Version};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Remembers the updates of the store that have taken effect. Times are in microseconds of true time.
 #[derive(Default)]
 pub struct StoreOracle {
+    /// By how much a value may expire early. Zero unless the plan disturbs a clock. Locks never may.
+    early_max: u64,
     timed_writes: Vec<TimedWrite>,
     /// The holders that have sent a release.
     released: BTreeSet<String>,
@@ -36,6 +39,14 @@ struct TimedWrite {
 }
 
 impl StoreOracle {
+    pub(super) fn new(plan: &Plan) -> Self {
+        // A member goes by a clock that agrees with a right one, and it reads a peer's clock with an error of
+        // up to half the round trip, which is limited by the same tolerance.
+        let has_wrong_clock = plan.faults.iter().any(|fault| fault.kind().disturbs_time_of_day());
+        let early_max = if has_wrong_clock { CLOCK_TOLERANCE_MS * 1_500 } else { 0 };
+        Self { early_max, ..Self::default() }
+    }
+
     /// Returns the operation for the update with the number `tag`, cycling through the kinds of operation.
     pub(super) fn new_op(&self, tag: u32, ttl_ms: u64) -> StoreOp {
         let changes = PAIR.map(|key| write(key, &tag.to_string(), None)).to_vec();
@@ -79,7 +90,8 @@ impl StoreOracle {
                 StoreOp::Write { key, value: Blob::Text(text), ttl_ms: Some(ttl_ms) }
                 | StoreOp::Lock { key, holder: text, ttl_ms, .. },
             ) => {
-                let until = sent_at + ttl_ms * 1_000;
+                let early_max = if key == LOCK { 0 } else { self.early_max };
+                let until = (sent_at + ttl_ms * 1_000).saturating_sub(early_max);
                 self.timed_writes.push(TimedWrite {
                     tag,
                     key: key.clone(),

@@ -82,6 +82,9 @@ pub(super) fn plan(seed: u64) -> Plan {
     faults.extend(operator_tasks);
     add_faults(random, &settings, &mut faults);
     add_damage(&mut Random::from_seeds(&[seed, 0xda3a]), &settings, &mut faults);
+    if service == STORE {
+        add_wrong_clocks(&mut Random::from_seeds(&[seed, 0xc10c]), &mut settings, &mut faults);
+    }
     faults.sort_by_key(|fault| fault.at_ms);
 
     Plan { seed, settings, service, operations, faults }
@@ -220,6 +223,42 @@ fn add_damage(random: &mut Random, settings: &Settings, faults: &mut Vec<Planned
         if machine != intact {
             faults.push(fault.at(at_ms));
         }
+    }
+}
+
+/// Lets any member sleep, and gives one member a wall clock that jumps or slews.
+///
+/// The only member of a cluster trusts its clock, and a new or restored one knows no earlier time. So plans
+/// in which the members can change, or a directory can be replaced, keep their right clocks.
+fn add_wrong_clocks(random: &mut Random, settings: &mut Settings, faults: &mut Vec<PlannedFault>) {
+    let excluded = [
+        Kind::Leave,
+        Kind::RemoveLost,
+        Kind::Replace,
+        Kind::LoseQuorum,
+        Kind::Restore,
+        Kind::Move,
+        Kind::WrongValue,
+    ];
+    let has_same_members = !faults.iter().any(|fault| excluded.contains(&fault.kind()));
+    if settings.replicas == 1 || !has_same_members || !random.chance(700) {
+        return;
+    }
+
+    // Values must live for longer than the error that the oracle then accepts.
+    settings.lease_ms = 6_000;
+    let wrong = random.below(settings.replicas) as u16;
+    for _ in 0..random.between(1, 4) {
+        let Occasion { at_ms, machine, .. } = Occasion::choose(random, settings);
+        let by_ms = random.pick(&[1_500, 8_000, 20_000]);
+        let for_ms = random.pick(&[300, 3_000, 8_000]);
+        let faults_of_clocks = [
+            Fault::Sleep { machine, for_ms },
+            Fault::ClockAhead { machine: wrong, by_ms, for_ms },
+            Fault::ClockBehind { machine: wrong, by_ms, for_ms },
+            Fault::Slew { machine: wrong, speed_permille: random.pick(&[700, 1_300]), for_ms },
+        ];
+        faults.push(random.pick(&faults_of_clocks).at(at_ms));
     }
 }
 
