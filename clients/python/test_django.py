@@ -15,8 +15,10 @@ import subprocess
 import sys
 import time
 import unittest
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
+from datetime import UTC, datetime, timedelta
 from unittest import mock
 
 import chinwag
@@ -29,6 +31,7 @@ from django.core.management import call_command
 from django.http import HttpRequest, HttpResponse, JsonResponse, StreamingHttpResponse
 from django.test import RequestFactory, SimpleTestCase, TestCase, override_settings
 from django.urls import path
+from django.utils import timezone
 
 TESTS, PROGRAM, DIRECTORY, HERE, THERE, *NAMES = sys.argv[1:]
 BACKEND = "chinwag.django.Cache"
@@ -52,7 +55,9 @@ settings.configure(
 django.setup()
 
 from cache.tests import BaseCacheTests, caches_setting_for_tests
+from chinwag._members_clock import MembersClock
 from chinwag._requests import Attempt
+from chinwag._tokens import parse_time
 from chinwag._types import ttl_ms
 from chinwag.django import Cache, SessionMiddleware, SessionStore
 from sessions_tests.tests import SessionTestsMixin
@@ -83,11 +88,43 @@ def simulated_time():
         clock.return_value += seconds
 
     with (
-        mock.patch("time.time", return_value=time.time()) as clock,
+        mock.patch.object(MembersClock, "now", return_value=time.time()) as clock,
         mock.patch("cache.tests.time", sleep=sleep),
         mock.patch("chinwag.django._cache.ttl_ms", lambda seconds: ttl_ms(seconds + 600)),
     ):
         yield
+
+
+@contextmanager
+def worker_ahead(seconds: float) -> Iterator[None]:
+    """Sets this machine's time of day wrong."""
+    real_time, real_now = time.time, timezone.now
+    with (
+        mock.patch("time.time", lambda: real_time() + seconds),
+        mock.patch("django.utils.timezone.now", lambda: real_now() + timedelta(seconds=seconds)),
+    ):
+        yield
+
+
+@contextmanager
+def members_ahead(seconds: float) -> Iterator[None]:
+    """Lets the backends see a later time at the members. The store does not expire anything meanwhile."""
+    real = MembersClock.now
+    with mock.patch.object(MembersClock, "now", lambda clock: real(clock) + seconds):
+        yield
+
+
+def wake_from_sleep() -> None:
+    """Lets the monotonic clock miss an hour."""
+    members_clock().offset -= 3600
+
+
+def members_clock() -> MembersClock:
+    return cache.client._inner._session.servers.clock
+
+
+def counting_requests() -> mock._patch:
+    return mock.patch.object(Attempt, "send", autospec=True, side_effect=Attempt.send)
 
 
 def name(request):
@@ -449,6 +486,134 @@ class SessionTests(SimpleTestCase):
         self.assertRaisesMessage(ImproperlyConfigured, "chinwag.django.SessionMiddleware", SessionStore)
 
 
+class ClockTests(SimpleTestCase):
+    def setUp(self) -> None:
+        cache.clear()
+
+    def saved_session(self, expiry: int | timedelta | datetime) -> str:
+        session = SessionStore()
+        session.set_expiry(expiry)
+        session["name"] = "Ann"
+        session.save()
+        return session.session_key
+
+    def fill_cache(self) -> None:
+        """Lets four keys have the value 1 for ten minutes, each by another method."""
+        cache.set("set", 1, 600)
+        cache.add("added", 1, 600)
+        cache.set_many({"touched": 1}, None)
+        cache.touch("touched", 600)
+        cache.add("counted", 0, 600)
+        cache.incr("counted")
+
+    def assert_lasts_ten_minutes(self, *session_keys: str) -> None:
+        def read() -> list[object]:
+            values = cache.get_many(["set", "added", "touched", "counted"]).values()
+            return [*values, *filter(None, (SessionStore(key).get("name") for key in session_keys))]
+
+        with members_ahead(500):
+            self.assertEqual(read(), [1] * 4 + ["Ann"] * len(session_keys))
+        with members_ahead(601):
+            self.assertEqual(read(), [])
+
+    def test_wrong_worker_ends_nothing_early_or_late(self) -> None:
+        self.fill_cache()
+        key = self.saved_session(600)
+
+        for error in (7200, -7200):
+            with worker_ahead(error):
+                self.assertFalse(cache.add("added", 2))
+                self.assert_lasts_ten_minutes(key)
+
+    def test_wrong_worker_sets_right_deadlines(self) -> None:
+        for error in (7200, -7200):
+            cache.clear()
+            expiries = [600, timedelta(minutes=10), datetime.now(UTC) + timedelta(minutes=10)]
+
+            with worker_ahead(error):
+                self.fill_cache()
+                keys = [self.saved_session(expiry) for expiry in expiries]
+
+            self.assert_lasts_ten_minutes(*keys)
+
+    async def test_wrong_worker_reports_the_right_expiry(self) -> None:
+        session, expected = SessionStore(), datetime.now(UTC) + timedelta(minutes=10)
+
+        with worker_ahead(7200):
+            await session.aset_expiry(timedelta(minutes=10))
+            age, dates = await session.aget_expiry_age(), [await session.aget_expiry_date()]
+            dates.append(await session.aget_expiry_date(expiry=600))
+
+        self.assertAlmostEqual(age, 600, delta=60)
+        for date in dates:
+            self.assertAlmostEqual(date, expected, delta=timedelta(minutes=1))
+
+    def test_worker_that_has_slept_sets_right_deadlines(self) -> None:
+        cache.set_many({"touched": 1, "counted": 0}, 600)
+        keys = []
+
+        for write in [
+            lambda: cache.set("set", 1, 600),
+            lambda: cache.add("added", 1, 600),
+            lambda: cache.touch("touched", 600),
+            lambda: cache.incr("counted"),
+            lambda: keys.append(self.saved_session(600)),
+            lambda: keys.append(self.saved_session(timedelta(minutes=10))),
+        ]:
+            wake_from_sleep()
+            write()
+
+        self.assert_lasts_ten_minutes(*keys)
+
+    def test_worker_that_has_slept_reads_nothing_expired(self) -> None:
+        cache.set("code", 1, 600)
+        wake_from_sleep()
+
+        with members_ahead(601):
+            self.assertIsNone(cache.get("code"))
+
+    def test_new_worker_asks_before_its_first_write(self) -> None:
+        new = Cache(HERE, {"OPTIONS": {"timeout": 61}})
+
+        with worker_ahead(-7200):
+            new.set("price", 1, 600)
+
+        self.assertEqual(new.get("price"), 1)
+
+    def test_own_clock_of_a_gateway_ends_nothing(self) -> None:
+        cache.set("price", 1, 600)
+        errors = iter([7200])
+
+        def parse(token: str) -> tuple[float, bool]:
+            issued, is_for_update = parse_time(token)
+            return issued + next(errors, 0), is_for_update
+
+        with mock.patch("chinwag._members_clock.parse_time", parse):
+            self.assertEqual(cache.get("price"), 1)
+
+    def test_time_costs_no_request(self) -> None:
+        _, key = cache.set("price", 1), self.saved_session(timedelta(minutes=10))
+        session = SessionStore(key)
+        calls = [lambda: cache.get("price"), lambda: cache.set("price", 2), session.get_expiry_age]
+
+        with worker_ahead(7200), counting_requests() as send:
+            for call in calls:
+                call()
+
+        self.assertEqual(send.call_count, 1 + 2 + 1)
+
+    def test_slow_or_overtaken_response_sets_no_clock_back(self) -> None:
+        # These tokens have a timeline and a period, and then the times 5,000 and 9,000 ms.
+        early, late = (f"cwf5{'00' * 32}ff0181020a{ms}0300" for ms in ("8827", "a846"))
+        clock = MembersClock()
+
+        clock.on_token(late, sent_at=2, arrived_at=2, had_tokens=True)
+        clock.on_token(late, sent_at=2, arrived_at=60, had_tokens=True)
+        clock.on_token(early, sent_at=1, arrived_at=61, had_tokens=True)
+
+        self.assertEqual((clock.offset, clock.is_in_doubt), (7, False))
+
+
 class CacheTests(SimpleTestCase):
     def setUp(self):
         cache.clear()
@@ -619,7 +784,7 @@ class CacheTests(SimpleTestCase):
             self.assertEqual(size_after(5), size_after(10))
 
     def test_value_is_added_after_a_deletion_by_a_clock_that_is_behind(self):
-        with mock.patch("time.time", return_value=time.time() + 60):
+        with members_ahead(60):
             cache.set("hits", 5)
             cache.delete("hits")
 
@@ -706,7 +871,7 @@ class CacheTests(SimpleTestCase):
         awaited = [cache.aset_many, cache.aget_many, cache.adelete_many]
 
         for methods, finish in [(blocking, lambda result: result), (awaited, asyncio.run)]:
-            with mock.patch.object(Attempt, "send", autospec=True, side_effect=Attempt.send) as send:
+            with counting_requests() as send:
                 results = [finish(method(rows)) for method in methods]
 
             self.assertEqual((results, cache.get_many(rows)), ([[], rows, None], {}))

@@ -7,7 +7,7 @@ import { EventEmitter, once } from "node:events";
 import { createServer, type Server } from "node:http";
 import type { AddressInfo } from "node:net";
 import { Readable } from "node:stream";
-import { test } from "node:test";
+import { type MockTracker, test } from "node:test";
 import { ChinwagError, Client } from "chinwag";
 import { sessions } from "chinwag/express";
 import compression from "compression";
@@ -36,7 +36,8 @@ const PUBLIC = {
 const events = new EventEmitter();
 
 /** Starts an application, and returns a function that requests a page and updates the cookies. */
-async function site(url: string, options: Options = {}) {
+async function site(target: string | Client, options: Options = {}) {
+  const client = target instanceof Client ? target : new Client(target);
   const app = express().set("env", "test");
   // cookie-parser passes its secret on in this way.
   Object.assign(app.request, { secret: "of cookie-parser" });
@@ -50,7 +51,7 @@ async function site(url: string, options: Options = {}) {
     };
     next();
   });
-  app.use(sessions(session, new Client(url), { ...OPTIONS, ...options } as typeof OPTIONS));
+  app.use(sessions(session, client, { ...OPTIONS, ...options } as typeof OPTIONS));
   app.use(compression({ threshold: 0, filter: (request) => "compress" in request.query }));
 
   app.use(async (request, response, next) => {
@@ -70,6 +71,7 @@ async function site(url: string, options: Options = {}) {
   });
   app.all("/", (request, response) => response.send(request.session.name ?? "nobody"));
   app.get("/all", (request, response) => response.json({ ...request.session, cookie: undefined }));
+  app.get("/left", (request, response) => response.json(request.session.cookie.maxAge));
   app.get("/id", (request, response) => response.send(request.sessionID));
   app.get("/stream", (_, response) => Readable.from(["a", "b"]).pipe(response.writeHead(200)));
   app.get("/large", (_, response) => Readable.from(Array(100).fill("x".repeat(10_000))).pipe(response));
@@ -146,6 +148,15 @@ async function exchange() {
     await writer.delete("none");
     await new Client(target, { session: writer.session }).lookup("none");
   }
+}
+
+/** Lets the store see a later time at the members, which do not expire anything meanwhile. */
+function setMembersAhead(mock: MockTracker, aheadMs: () => number) {
+  const clock = Object.getPrototypeOf(Reflect.get(new Client(urls), "clock"));
+  const { now } = clock;
+  mock.method(clock, "now", function (this: unknown) {
+    return now.call(this) + aheadMs();
+  });
 }
 
 // ---- the cookie ----
@@ -276,9 +287,8 @@ test("the options of connect-redis decide when a session expires", async ({ mock
     [{ ttl: 1000, cookie: { maxAge: 2_000_000 } }, "Ann Ann Ann"],
     [{ ttl: ({ cookie }) => cookie.maxAge / 2000, cookie: { maxAge: 2_000_000 } }, "Ann Ann nobody"],
   ];
-  const { now } = Date;
   let skippedMs = 0;
-  mock.method(Date, "now", () => now() + skippedMs);
+  setMembersAhead(mock, () => skippedMs);
 
   for (const [options, expected] of cases) {
     const [page, ann] = [await site(urls[0], options), {}];
@@ -376,6 +386,111 @@ test("a session expires with its cookie", LIMIT, async ({ signal }) => {
   await here(ann, "?touch=1");
 
   while ((await here({ ...ann })) !== "nobody") signal.throwIfAborted();
+});
+
+// ---- clocks ----
+
+const HOUR_MS = 3_600_000;
+
+/** Returns the errors of this machine's time of day and of the members' time, for the test to change. */
+function wrongClocks(mock: MockTracker) {
+  const aheadMs = { worker: 0, members: 0 };
+  const { now } = Date;
+  mock.method(Date, "now", () => now() + aheadMs.worker);
+  setMembersAhead(mock, () => aheadMs.members);
+
+  /** Returns the user shortly before and after the end of `maxAge`, without renewing the session. */
+  const namesAroundExpiry = async (cookies: Cookies) => {
+    const page = await site(urls[0], { disableTouch: true });
+    const names = [];
+    for (aheadMs.members of [500_000, 601_000]) names.push(await page({ ...cookies }));
+    aheadMs.members = 0;
+    return names;
+  };
+  return { aheadMs, namesAroundExpiry };
+}
+
+test("a wrong worker ends no session early or late", async ({ mock }) => {
+  const { aheadMs, namesAroundExpiry } = wrongClocks(mock);
+  const ann = await login();
+
+  for (aheadMs.worker of [HOUR_MS, -HOUR_MS]) {
+    assert.deepEqual(await namesAroundExpiry(ann), ["Ann", "nobody"]);
+  }
+});
+
+test("a wrong worker saves and renews with right deadlines", async ({ mock }) => {
+  const { aheadMs, namesAroundExpiry } = wrongClocks(mock);
+
+  for (const errorMs of [HOUR_MS, -HOUR_MS]) {
+    for (const path of ["?count", "?count&save", "?touch=600000"]) {
+      const ann = await login();
+      if (path.includes("touch")) await here(ann, "?touch=300000");
+
+      aheadMs.worker = errorMs;
+      await here(ann, path);
+      aheadMs.worker = 0;
+
+      const leftMinutes = Math.round(Number(await here(ann, "left")) / 60_000);
+      assert.deepEqual([leftMinutes, ...(await namesAroundExpiry(ann))], [10, "Ann", "nobody"], path);
+    }
+  }
+});
+
+test("a jump during a request ends no session", async ({ mock }) => {
+  const { aheadMs, namesAroundExpiry } = wrongClocks(mock);
+  const ann = await login();
+  const response = here(ann, "?slow&count&save");
+  const [resume] = await once(events, "waits");
+
+  aheadMs.worker = HOUR_MS;
+  resume();
+  await response;
+
+  assert.deepEqual(await namesAroundExpiry(ann), ["Ann", "nobody"]);
+});
+
+test("the cookie of a wrong worker ends on time", async ({ mock }) => {
+  const [expected, sent] = [Date.now() + OPTIONS.cookie.maxAge, once(events, "cookie")];
+  wrongClocks(mock).aheadMs.worker = -HOUR_MS;
+
+  await login();
+
+  const [, maxAge, expires] = /Max-Age=(\d+);.*Expires=(.*?);/.exec((await sent)[0]) ?? [];
+  assert.equal(maxAge, "600");
+  assert.ok(Math.abs(Date.parse(expires) - expected) < 60_000, expires);
+});
+
+test("a worker that has slept sets and checks right deadlines", async ({ mock }) => {
+  const { aheadMs, namesAroundExpiry } = wrongClocks(mock);
+  const client = new Client(urls[0]);
+  const [page, ann] = [await site(client), {}];
+  // The monotonic clock misses the hour that has passed since the last token.
+  const wake = () => {
+    const ms = (Date.now() - HOUR_MS).toString(2).padStart(42, "0");
+    const groups = (ms.match(/.{7}/g) ?? []).map((bits, index) => Number.parseInt(bits, 2) + (index && 0x80));
+    const token = `cwc5${"00".repeat(32)}${Buffer.from(groups.reverse()).toString("hex")}`;
+    const at = 1000 * process.uptime();
+    Reflect.get(client, "clock").onToken(token, at, at, false);
+  };
+
+  wake();
+  await page(ann, "?name=Ann");
+  const names = await namesAroundExpiry(ann);
+  wake();
+  aheadMs.members = 601_000;
+
+  assert.deepEqual([...names, await page(ann)], ["Ann", "nobody", "nobody"]);
+});
+
+test("the time costs no request", async ({ mock }) => {
+  const ann = await login();
+  const [query, batch] = [mock.method(Client.prototype, "query"), mock.method(Client.prototype, "batch")];
+  wrongClocks(mock).aheadMs.worker = HOUR_MS;
+
+  const names = [await here(ann, "?count"), await here(ann)];
+
+  assert.deepEqual([names, query.mock.callCount(), batch.mock.callCount()], [["Ann", "Ann"], 0, 1]);
 });
 
 // ---- faults ----
@@ -519,8 +634,7 @@ test("a session is suspended where its renewal is missing", async ({ mock }) => 
 
   await partition(async () => {
     for (const cookies of users) await here(cookies, "?touch=9000000");
-    const { now } = Date;
-    mock.method(Date, "now", () => now() + OPTIONS.cookie.maxAge);
+    setMembersAhead(mock, () => OPTIONS.cookie.maxAge);
 
     assert.equal(await there(viewed, "?count"), "nobody");
     await there({ ...posted }, "", "POST");

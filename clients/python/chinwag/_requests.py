@@ -24,10 +24,10 @@ from ._servers import (
     Probe,
     Server,
     Watchdog,
-    parse_timeline,
 )
 from ._session import Session, Tokens
 from ._sockets import sockets
+from ._tokens import parse_timeline
 from ._transport import Expired, Limit, Request, Response, Slots, Span, Transport, finish
 
 T = TypeVar("T")
@@ -415,6 +415,9 @@ class Attempt(Limit):
             if response.stream:
                 response.stream.close()
             raise
+
+        if response.token:
+            self._session.servers.clock.on_token(response.token, sent_at, response.arrived_at, bool(tokens))
         return response
 
     def accept(self, response: Response, covered: Tokens) -> None:

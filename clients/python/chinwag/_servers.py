@@ -27,8 +27,10 @@ from urllib.parse import quote, urlsplit
 
 from ._clock import monotonic
 from ._errors import BUSY, LOCAL, Error, NotSent, incomplete
+from ._members_clock import MembersClock
 from ._process import process
 from ._sockets import sockets
+from ._tokens import parse_timeline
 from ._transport import Expired, Job, Limit, Origin, Request, Response, SharedJob, Slots, Tls, Transport
 from ._types import checked, list_of
 
@@ -64,9 +66,6 @@ _TLS_ALERT = re.compile(r"\\+x15\\+x03")
 
 #: The greatest number in an idempotency key.
 _KEY_NUMBER_MAX = 2**30 - 1
-
-#: The lowest bit of the first digit says that a token has a timeline.
-_TIMELINE = re.compile("cw[13579bdf].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])")
 
 
 class Pool(NamedTuple):
@@ -349,6 +348,7 @@ class Servers:
         tls = None if ca is None else _trusting(os.fspath(ca))
         self.is_store = service_version is None
         self.all = [Server(url, headers, tls) for url in dict.fromkeys(urls)]
+        self.clock = MembersClock()
 
         #: The name and the last number of each series of idempotency keys that no update uses now.
         self._idle_series: list[tuple[str, int]] = []
@@ -607,12 +607,6 @@ def _rank(error: Error) -> tuple[bool, ...]:
     is_from_server = error.status > 0 and error.code != "no_answer"
     was_sent = not isinstance(error, NotSent)
     return error.code == "dependency_unreachable", is_from_server, error.status > 0, was_sent
-
-
-def parse_timeline(token: str) -> int:
-    """Returns the timeline of a token: the varint after its signature, or 0 if there is none."""
-    found = _TIMELINE.match(token)
-    return sum((byte & 0x7F) << 7 * at for at, byte in enumerate(bytes.fromhex(found[1]))) if found else 0
 
 
 def _base(url: str) -> str:

@@ -86,6 +86,7 @@ export class Attempt {
                 this.mayTakeEffect = wasInDoubt;
             throw this.connectionError(error);
         }
+        const arrivedAt = now();
         const { status, headers } = response;
         if (isSuccess(status))
             this.server.onCompletion(sentAt);
@@ -93,6 +94,9 @@ export class Attempt {
         const mayBeRestored = status === 410 && !parseJson(response.body)?.not_issued;
         if (token || mayBeRestored)
             await this.checkTimeline(token);
+        const hadTokens = Boolean(request.headers?.["Chinwag-Session"]);
+        if (token)
+            this.session.cluster.clock.onToken(token, sentAt, arrivedAt, hadTokens);
         if (isSuccess(status))
             return { response, token };
         const delay = headers["retry-after"] ?? "";

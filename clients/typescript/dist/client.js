@@ -38,6 +38,10 @@ export class Client {
     get session() {
         return this.#session.token;
     }
+    /** @internal */
+    get clock() {
+        return this.#session.cluster.clock;
+    }
     /**
      * Returns a client that continues another session, and never gives it up. It is cheap, because it shares
      * the connections of this client, and its knowledge of which server works.

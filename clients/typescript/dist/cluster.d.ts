@@ -1,4 +1,5 @@
 import { IdempotencyKeys } from "./idempotency.js";
+import { MembersClock } from "./members-clock.js";
 import { type Probe, Server } from "./server.js";
 import { type Scope } from "./time.js";
 import { Timelines } from "./timelines.js";
@@ -8,6 +9,7 @@ export declare class Cluster {
     readonly servers: readonly Server[];
     readonly isStore: boolean;
     readonly timelines: Timelines;
+    readonly clock: MembersClock;
     readonly keys: IdempotencyKeys;
     /** The number of requests and watches in progress. */
     activeCalls: number;

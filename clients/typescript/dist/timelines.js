@@ -5,6 +5,7 @@
 // cluster keeps running.
 import { CHECK_TIMEOUT_MS, RESTART_MS } from "./server.js";
 import { now, Scope } from "./time.js";
+import { parseTimeline } from "./tokens.js";
 import { isSuccess } from "./transport.js";
 export class Timelines {
     #servers;
@@ -68,14 +69,4 @@ async function askTimeline(server, timeoutMs) {
     finally {
         scope.close();
     }
-}
-/** Returns the timeline of a token: the varint after its signature, or 0 if there is none. */
-function parseTimeline(token) {
-    const digits = /^cw[13579bdf].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])/.exec(token)?.[1] ?? "";
-    let timeline = 0n;
-    for (let end = digits.length; end > 0; end -= 2) {
-        const byte = BigInt(`0x${digits.slice(end - 2, end)}`);
-        timeline = (timeline << 7n) | (byte & 0x7fn);
-    }
-    return timeline;
 }

@@ -124,12 +124,16 @@ export class Attempt {
       throw this.connectionError(error);
     }
 
+    const arrivedAt = now();
     const { status, headers } = response;
     if (isSuccess(status)) this.server.onCompletion(sentAt);
 
     const token = headers["chinwag-session"];
     const mayBeRestored = status === 410 && !parseJson<Problem>(response.body)?.not_issued;
     if (token || mayBeRestored) await this.checkTimeline(token);
+
+    const hadTokens = Boolean(request.headers?.["Chinwag-Session"]);
+    if (token) this.session.cluster.clock.onToken(token, sentAt, arrivedAt, hadTokens);
     if (isSuccess(status)) return { response, token };
 
     const delay = headers["retry-after"] ?? "";

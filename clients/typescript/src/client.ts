@@ -5,6 +5,7 @@ import { Cluster } from "./cluster.js";
 import { ChinwagError, DeclinedError } from "./errors.js";
 import { toJson } from "./json.js";
 import { Lease } from "./lock.js";
+import type { MembersClock } from "./members-clock.js";
 import {
   changesOfPage,
   checkPageOptions,
@@ -96,6 +97,11 @@ export class Client {
    */
   get session(): string {
     return this.#session.token;
+  }
+
+  /** @internal */
+  get clock(): MembersClock {
+    return this.#session.cluster.clock;
   }
 
   /**

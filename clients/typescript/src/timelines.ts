@@ -6,6 +6,7 @@
 
 import { CHECK_TIMEOUT_MS, RESTART_MS, type Server } from "./server.js";
 import { now, Scope } from "./time.js";
+import { parseTimeline } from "./tokens.js";
 import { isSuccess } from "./transport.js";
 
 /** The number of a timeline, or null if it is unknown. */
@@ -81,16 +82,4 @@ async function askTimeline(server: Server, timeoutMs: number): Promise<Timeline>
   } finally {
     scope.close();
   }
-}
-
-/** Returns the timeline of a token: the varint after its signature, or 0 if there is none. */
-function parseTimeline(token: string): bigint {
-  const digits = /^cw[13579bdf].{65}((?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f])/.exec(token)?.[1] ?? "";
-
-  let timeline = 0n;
-  for (let end = digits.length; end > 0; end -= 2) {
-    const byte = BigInt(`0x${digits.slice(end - 2, end)}`);
-    timeline = (timeline << 7n) | (byte & 0x7fn);
-  }
-  return timeline;
 }

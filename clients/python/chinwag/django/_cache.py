@@ -9,6 +9,7 @@ All keys of a cache begin with its `KEY_PREFIX`, even under a `KEY_FUNCTION`, so
 
 import functools
 import math
+import pickle
 import re
 import time
 import uuid
@@ -29,6 +30,7 @@ from .._session import Session
 from .._transport import finish
 from .._types import Change, TooLarge, checked, decode_values, ttl_ms
 from ._entry import Entry, Record
+from ._time import members_time, write_dated
 
 T = TypeVar("T")
 
@@ -80,6 +82,9 @@ _CLAIM_TTL = 3.0
 
 #: Seconds between two reads of a caller that waits for another one's `add`.
 _CLAIM_PAUSE = 0.02
+
+#: Seconds by which the deadline for a timeout of 0 lies in the past. Members tolerate clocks 2 s apart.
+_EXPIRED_FOR = 2.0
 
 #: The longest life of a tombstone, in seconds.
 _TOMBSTONE_TTL_MAX = 86400
@@ -146,16 +151,21 @@ class Cache(BaseCache):
     ) -> list[Any]:
         """Stores the values, and returns the keys of those that are too large for the store."""
         names = {key: self.make_and_validate_key(key, version) for key in data}
-        deadline = self._deadline(timeout)
-        records = {names[key]: Record.new(value, deadline) for key, value in data.items()}
-        too_large = self._write_many(_Write(name, record) for name, record in records.items())
+        values = {names[key]: pickle.dumps(value) for key, value in data.items()}
+        lifetime = self._lifetime(timeout)
+
+        def write(now: float) -> list[str]:
+            records = {name: Record.new(pickled, now, now + lifetime) for name, pickled in values.items()}
+            return self._write_many(_Write(name, record) for name, record in records.items())
+
+        too_large = write_dated(self.client, write) if values else []
         return [key for key, name in names.items() if name in too_large]
 
     def add(self, key: Any, value: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Stores a value if the key has none. Of concurrent calls, one succeeds at each replica."""
         name, claim = self.make_and_validate_key(key, version), uuid.uuid4().hex
-        record = Record.new(value, self._deadline(timeout))
-        return _with_fresh_context(lambda: self._add(name, record, claim))
+        pickled, lifetime = pickle.dumps(value), self._lifetime(timeout)
+        return _with_fresh_context(lambda: self._add(name, pickled, lifetime, claim))
 
     def incr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
         """Adds to a number. Every concurrent call counts, but several can return the same sum."""
@@ -164,8 +174,13 @@ class Cache(BaseCache):
         return self.get(key, expected, version)
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
-        name, deadline = self.make_and_validate_key(key, version), self._deadline(timeout)
-        return _with_fresh_context(lambda: self._rewrite(name, self._read(name), deadline))
+        name, lifetime = self.make_and_validate_key(key, version), self._lifetime(timeout)
+
+        def prolong() -> bool:
+            entry = self._read(name)
+            return self._rewrite(name, entry, entry.now + lifetime)
+
+        return _with_fresh_context(prolong)
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         """Deletes the value and the events of `count`, and tells whether the key had either."""
@@ -196,8 +211,15 @@ class Cache(BaseCache):
     async def aincr(self, key: Any, delta: int = 1, version: int | None = None) -> Any:
         return await sync_to_async(self.incr)(key, delta, version)
 
-    def _deadline(self, timeout: Any) -> float:
-        return self.get_backend_timeout(timeout) or math.inf
+    def _lifetime(self, timeout: Any) -> float:
+        """Returns the seconds for a `timeout` of Django, whose `get_backend_timeout` adds our own clock."""
+        if timeout is DEFAULT_TIMEOUT:
+            timeout = self.default_timeout
+        if timeout is None:
+            return math.inf
+
+        # With 0, the value must be gone even for a member whose clock is a little behind.
+        return float(timeout) or -_EXPIRED_FOR
 
     def _key_bytes(self, key: str) -> int:
         return 2 * len((self._values + key).encode())
@@ -205,7 +227,7 @@ class Cache(BaseCache):
     def _write_bytes(self, write: _Write) -> int:
         return 2 * self._key_bytes(write.key) + (len(write.record.pickled) if write.record else 0)
 
-    def _add(self, key: str, record: Record, claim: str) -> bool:
+    def _add(self, key: str, pickled: bytes, lifetime: float, claim: str) -> bool:
         claims = self._claims + key
 
         # Of two callers that insert a claim and then read, at least one sees the claim of the other.
@@ -219,9 +241,8 @@ class Cache(BaseCache):
             if entry.claims == {claim}:
                 # With the context, this write replaces only what we have read. So it keeps increments that
                 # follow a concurrent `add` at another site.
-                return not self._write(
-                    [_Write(key, entry.first_record(record))], claims, context=entry.context
-                )
+                record = entry.first_record(Record.new(pickled, entry.now, entry.now + lifetime))
+                return not self._write([_Write(key, record)], claims, context=entry.context)
             if entry.claims:
                 time.sleep(_CLAIM_PAUSE)
             else:
@@ -250,7 +271,7 @@ class Cache(BaseCache):
             self._rewrite(name, entry, entry.record.deadline)
 
         run_id, progress, obsolete = entry.next_increment(writer.name, checked("delta", delta, int))
-        runs, expiry = self._runs + name, _expiry(entry.record.deadline)
+        runs, expiry = self._runs + name, _expiry(entry.record.deadline - members_time(self.client))
         changes: list[Any] = [
             {"add": {"key": self._increments + name, "amount": delta, **expiry}},
             {"set_field": {"key": runs, "field": run_id.encode(), "value": progress.encode(), **expiry}},
@@ -281,7 +302,7 @@ class Cache(BaseCache):
         """Returns a tombstone that outlasts a `touch` with the value's timeout or with the default one."""
         timeout = entry.record.deadline - entry.record.written if entry.record else 0
         lifetime = min(2 * max(timeout, self.default_timeout or math.inf), _TOMBSTONE_TTL_MAX)
-        return entry.tombstone(time.time() + lifetime)
+        return entry.tombstone(entry.now + lifetime)
 
     def _read(self, key: str) -> Entry:
         return self._read_many([key], [*self._parts_of_value, self._runs, self._claims])[key]
@@ -302,16 +323,18 @@ class Cache(BaseCache):
             middle = len(keys) // 2
             return self._read_many(keys[:middle], parts) | self._read_many(keys[middle:], parts)
 
-        return {key: self._entry(key, found, reply["context"]) for key in keys}
+        now = members_time(self.client)
+        return {key: self._entry(key, found, reply["context"], now) for key in keys}
 
-    def _entry(self, key: str, found: dict[str, list[Any]], context: str) -> Entry:
+    def _entry(self, key: str, found: dict[str, list[Any]], context: str, now: float) -> Entry:
         return Entry(
-            _of_type(bytes, found.get(self._values + key, [])),
+            [Record.decode(data, now) for data in _of_type(bytes, found.get(self._values + key, []))],
             sum(found.get(self._increments + key, [])),
             next(iter(_of_type(dict, found.get(self._runs + key, []))), {}),
             set().union(*found.get(self._claims + key, [])),
             bool(found.get(self._events + key)),
             context,
+            now,
         )
 
     def _write_many(self, writes: Iterable[_Write]) -> list[str]:
@@ -324,10 +347,11 @@ class Cache(BaseCache):
 
         Returns the keys of the records that are too large. Their old entries are deleted.
         """
+        now = members_time(self.client)
         changes: list[Change] = [{"delete": claims}] if claims else []
         for key, record, deletes_events in writes:
             changes += [{"delete": self._increments + key}, {"delete": self._runs + key}]
-            changes.append(_change(self._values + key, record))
+            changes.append(_change(self._values + key, record, now))
             if deletes_events:
                 changes.append({"delete": self._events + key})
 
@@ -447,14 +471,13 @@ def _of_type(kind: type[T], values: list[Any]) -> list[T]:
     return [value for value in values if isinstance(value, kind)]
 
 
-def _change(key: str, record: Record | None) -> Change:
+def _change(key: str, record: Record | None, now: float) -> Change:
     if record is None:
         return {"delete": key}
-    expiry = _expiry(max(record.deadline, record.deleted.kept_until))
+    expiry = _expiry(max(record.deadline, record.deleted.kept_until) - now)
     return {"write": {"key": key, "value": {"bytes": record.encode()}, "ttl_ms": expiry.get("ttl_ms")}}
 
 
-def _expiry(deadline: float) -> dict[str, int]:
-    """Returns the field that lets a change expire at this time."""
-    left = deadline - time.time()
+def _expiry(left: float) -> dict[str, int]:
+    """Returns the field that lets a change expire after this number of seconds."""
     return {} if left > _TTL_MAX else {"ttl_ms": ttl_ms(max(left, 0.001))}

@@ -6,13 +6,14 @@ overlap once, `incr` also stores its writer's running total, a *run*, and a reco
 
 A `touch` writes the value and the sum again, which would undo a concurrent `delete`. So `delete` leaves a
 *tombstone*: an expired record that says what it has removed. A later `add` takes that over.
+
+All times are those of the members, in seconds since 1970.
 """
 
 import functools
 import io
 import math
 import pickle
-import time
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple, Self
 
@@ -82,18 +83,17 @@ class Record:
     cleared: dict[RunId, Run] = field(default_factory=dict)
 
     @classmethod
-    def new(cls, value: Any, deadline: float) -> Self:
+    def new(cls, pickled: bytes, now: float, deadline: float) -> Self:
         """Returns the record for `set`, which replaces a value without having read it."""
-        now = time.time()
-        return cls(now, 0, deadline, pickle.dumps(value), now, frozenset([now]))
+        return cls(now, 0, deadline, pickled, now, frozenset([now]))
 
     @classmethod
-    def decode(cls, data: bytes) -> Self:
+    def decode(cls, data: bytes, now: float) -> Self:
         stream = io.BytesIO(data)
         written, increments, deadline, pickled = pickle.load(stream)
         if stream.tell() == len(data):
             # Without a list of runs, the sum can include any run that has started so far.
-            since = time.time() if increments else written
+            since = now if increments else written
             return cls(written, increments, deadline, pickled, since, frozenset([written]))
 
         since, origins, runs, deleted, cleared = pickle.load(stream)
@@ -135,19 +135,23 @@ class Entry:
 
     def __init__(
         self,
-        values: list[bytes],
+        records: list[Record],
         increments: int,
         fields: dict[str, str],
         claims: set[str],
         has_events: bool,
         context: str,
+        now: float,
     ) -> None:
         self.claims, self.has_events, self.context = claims, has_events, context
+        #: The time of the read.
+        self.now = now
+
         self._records = []
-        for record in map(Record.decode, values):
-            if record.deadline > time.time():
+        for record in records:
+            if record.deadline > now:
                 self._records.append(record)
-            elif record.deleted.kept_until > time.time():
+            elif record.deleted.kept_until > now:
                 self._records.append(record.without_value())
 
         self._progress = {}
@@ -182,7 +186,7 @@ class Entry:
         if tombstone is None:
             return replace(new, since=0)
 
-        # The value must follow the deleted ones, even if this clock is behind.
+        # The value must follow the deleted ones, even if this member's clock is behind.
         last_deleted = max([tombstone.deleted.until, *tombstone.deleted.values])
         written = max(new.written, math.nextafter(last_deleted, math.inf))
         origins = frozenset([written])
@@ -206,9 +210,9 @@ class Entry:
                 run = Run(record.runs[run_id].calls + 1, record.runs[run_id].total + delta)
                 return run_id, Progress(run, record.written, record.deadline), []
 
-        # The new run must be the newest one, even if this clock is behind.
+        # The new run must be the newest one, even if this member's clock is behind.
         latest = max(record.written, record.since, *(run_id.start for run_id in record.runs))
-        run_id = RunId(max(time.time(), math.nextafter(latest, math.inf)), writer)
+        run_id = RunId(max(self.now, math.nextafter(latest, math.inf)), writer)
         obsolete = sorted(self._progress.keys() - record.runs.keys())[:RUNS_MAX]
         return run_id, Progress(Run(1, delta), record.written, record.deadline), obsolete
 

@@ -46,7 +46,7 @@ export function sessions(session, client, options = {}) {
         // Each request has its own store, because express-session tells a store nothing about the request.
         const store = new session.Store();
         const visit = new Visit(settings, request, store, next);
-        const sendCookieOf = replaceIdInCookie(request, response);
+        const sendCookieOf = replaceIdInCookie(request, response, client);
         const { end } = response;
         session({ ...options, ...ALWAYS_SEND, store })(request, response, (error) => {
             // express-session has wrapped this method to save the session.
@@ -66,7 +66,7 @@ export function sessions(session, client, options = {}) {
  *
  * Call this function before express-session, and the returned one afterwards.
  */
-function replaceIdInCookie(request, response) {
+function replaceIdInCookie(request, response, client) {
     let restoreId = () => { };
     const inner = response.writeHead;
     let beforeHead = () => { };
@@ -89,9 +89,11 @@ function replaceIdInCookie(request, response) {
             const { sessionID, session } = request;
             restoreId = () => Object.assign(request, { sessionID }, session && { session });
             request.sessionID = visit.cookieValue();
-            if (session && visit.isSuspended) {
+            if (session && request.sessionID) {
+                const cookie = withMaxAge(session.cookie, client);
                 // The lifetime of the suspended session is unknown, so the cookie ends with the browser.
-                const cookie = Object.assign(Object.create(session.cookie), { expires: null });
+                if (visit.isSuspended)
+                    cookie.expires = null;
                 request.session = Object.assign(Object.create(session), { cookie });
             }
             try {
@@ -102,4 +104,19 @@ function replaceIdInCookie(request, response) {
             }
         };
     };
+}
+/**
+ * Returns a view of a cookie whose end does not depend on this machine's clock. express-session sends only
+ * `Expires`, so a browser would drop the cookie of a worker that is behind.
+ */
+function withMaxAge(cookie, client) {
+    const attributes = () => {
+        const data = Reflect.get(cookie, "data", view);
+        const leftMs = view.maxAge;
+        if (typeof leftMs !== "number")
+            return data;
+        return { ...data, expires: new Date(client.clock.now() + leftMs), maxAge: Math.ceil(leftMs / 1000) };
+    };
+    const view = Object.create(cookie, { data: { get: attributes } });
+    return view;
 }

@@ -4,8 +4,12 @@
 //
 // A logout writes a tombstone under a separate key. Deleting the session's data would not be enough, because
 // a concurrent save at another site would survive the deletion.
+//
+// All stored times are those of the members. express-session computes with this machine's clock, so the expiry
+// of its cookie is converted in both directions.
 import { invalid } from "../arguments.js";
 import { OutcomeUnknownError } from "../errors.js";
+import { TOLERANCE_MS } from "../members-clock.js";
 const DAY_MS = 86_400_000;
 // A site that has not heard of a logout can keep saving the session. The tombstone outlives these saves,
 // unless that site is cut off for more than 35 days.
@@ -49,28 +53,38 @@ export class StoredSession {
     /** Returns the data, or nothing if the session has ended. */
     async load() {
         this.#known = await this.#read();
-        return this.#known?.data;
+        return this.#known && withExpiryMoved(this.#known.data, Date.now() - this.#client.clock.now());
     }
     /** Saves the session, unless it has ended. */
     async save(data, ttlMs) {
-        const next = { revision: 0, deadline: Date.now() + ttlMs, data };
         // A random identifier is unique without a condition, which would need a quorum.
+        let revision = 0;
         if (this.#known) {
             const last = await this.#read();
             if (!last)
                 return;
-            next.revision = last.revision + 1;
+            revision = last.revision + 1;
         }
-        this.token = await this.#call(this.token, async (client) => {
-            await client.batch([writeOf(this.#dataKey, next, ttlMs)]);
-            return client.session;
-        });
-        this.#known = next;
+        const write = async (time) => {
+            const next = { revision, deadline: time + ttlMs, data: withExpiryMoved(data, time - Date.now()) };
+            this.token = await this.#call(this.token, async (client) => {
+                await client.batch([writeOf(this.#dataKey, next, ttlMs)]);
+                return client.session;
+            });
+            this.#known = next;
+        };
+        const { clock } = this.#client;
+        const time = await this.#membersTime();
+        const { offsetMs } = clock;
+        await write(time);
+        // No read precedes the first save, so only its own responses show whether this machine has slept.
+        if (Math.abs(clock.offsetMs - offsetMs) >= TOLERANCE_MS)
+            await write(clock.now());
     }
     needsRenewal(ttlMs) {
         if (!this.#known)
             return false;
-        return Math.abs(Date.now() + ttlMs - this.#known.deadline) >= RENEWAL_GAIN_MIN * ttlMs;
+        return Math.abs(this.#client.clock.now() + ttlMs - this.#known.deadline) >= RENEWAL_GAIN_MIN * ttlMs;
     }
     /**
      * Renews the session. This keeps the stored data and revision, so that every concurrent save wins.
@@ -78,15 +92,16 @@ export class StoredSession {
      * would take the session for expired.
      */
     async renew(data, ttlMs, isRolling) {
-        const deadline = Date.now() + ttlMs;
         if (this.#known)
-            this.#known.deadline = deadline;
+            this.#known.deadline = this.#client.clock.now() + ttlMs;
         await this.#call(this.token, async (client) => {
             const { values, context } = await client.lookup(this.#dataKey);
-            const last = latest(values);
+            const time = await this.#membersTime();
+            const last = latest(values, time);
             if (!last)
                 return;
-            const renewed = { ...last, deadline, data: { ...last.data, cookie: data.cookie } };
+            const { cookie } = withExpiryMoved(data, time - Date.now());
+            const renewed = { ...last, deadline: time + ttlMs, data: { ...last.data, cookie } };
             await client.batch([writeOf(this.#dataKey, renewed, ttlMs)], { context });
             if (isRolling)
                 this.token = client.session;
@@ -103,7 +118,20 @@ export class StoredSession {
     async #read() {
         const items = await this.#call(this.token, (client) => client.read([this.#dataKey, this.#endedKey]));
         this.hasTombstone = items.has(this.#endedKey);
-        return this.hasTombstone ? undefined : latest(items.get(this.#dataKey)?.values);
+        const item = items.get(this.#dataKey);
+        return item && !this.hasTombstone ? latest(item.values, await this.#membersTime()) : undefined;
+    }
+    /** Returns the members' time. It takes a request only in a new process, and after a clock's fault. */
+    async #membersTime() {
+        const { clock } = this.#client;
+        // Unlike `GET /v1/session`, a query also works at a read replica that is cut off.
+        if (clock.isInDoubt)
+            await this.#call("", (client) => client.query({ read: [] }));
+        if (Number.isNaN(clock.offsetMs)) {
+            const remedy = "let your proxy pass the header Chinwag-Session on";
+            throw new Error(`the server has sent no session token with a time: ${remedy}`);
+        }
+        return clock.now();
     }
     /** Retries a write that a crash has interrupted. It does no harm if both attempts take effect. */
     async #call(token, call) {
@@ -122,10 +150,17 @@ function writeOf(key, revision, ttlMs) {
     return { write: { key, value: { text: JSON.stringify(revision) }, ttl_ms: ttlMs } };
 }
 /** Returns the winner among concurrent values, the highest revision, unless it has expired. */
-function latest(values = []) {
+function latest(values, time) {
     const revisions = values.flatMap(({ text }) => (text ? [JSON.parse(text)] : []));
     const [winner] = revisions.sort((a, b) => b.revision - a.revision || b.deadline - a.deadline);
-    return winner?.deadline > Date.now() ? winner : undefined;
+    return winner?.deadline > time ? winner : undefined;
+}
+/** Converts the expiry of a session's cookie to a clock that is ahead by this time. */
+function withExpiryMoved(data, aheadMs) {
+    if (!data.cookie?.expires || Math.abs(aheadMs) < TOLERANCE_MS)
+        return data;
+    const expires = new Date(new Date(data.cookie.expires).getTime() + aheadMs).toJSON();
+    return { ...data, cookie: { ...JSON.parse(JSON.stringify(data.cookie)), expires } };
 }
 /** Returns how long a session lives from now on, in milliseconds. */
 export function lifetimeOf(session, ttl) {
@@ -138,6 +173,7 @@ export function lifetimeOf(session, ttl) {
             throw invalid("the result of ttl", seconds, "a number of seconds");
     }
     else if (!Number.isNaN(expiresAt)) {
+        // express-session has added `maxAge` to this machine's clock, whose error cancels out.
         left = expiresAt - Date.now();
     }
     else {

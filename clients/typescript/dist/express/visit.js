@@ -4,7 +4,9 @@
 // session is suspended, and the request has an ordinary new session as a stand-in. The cookie then holds
 // `ID.TOKEN~ID.TOKEN`, so the suspended one returns as a whole. Only page views keep it: any other request can
 // be a logout that the application has skipped, because its user seemed anonymous.
+import { TOLERANCE_MS } from "../members-clock.js";
 import { hasCode } from "../problems.js";
+import { now } from "../time.js";
 import { lifetimeOf, StoredSession } from "./stored-session.js";
 /** The errors for a token that no server can serve. After a timeout, a server may only be slow. */
 const TOKEN_ERRORS = ["dependency_unreachable", "invalid_request", "session_lost"];
@@ -29,6 +31,8 @@ export class Visit {
     /** The session with which the application has begun. */
     #first;
     #wasRead = false;
+    /** This machine's time of day minus its monotonic clock, at the start of the request. */
+    #ownOffsetMs = Date.now() - now();
     /**
      * Adds the methods that express-session and the application call to `store`.
      * @param fail Gets the errors that no callback handles.
@@ -185,24 +189,33 @@ export class Visit {
     }
     #set(id, data) {
         this.#contents.set(id, contentOf(data));
-        // The application can change the session while this save waits for its turn.
-        const copy = JSON.parse(JSON.stringify(data));
-        return this.#withLifetime(data, (ttlMs) => this.#inTurn(() => this.#stored(id).save(copy, ttlMs)));
+        return this.#withLifetime(data, (ttlMs) => {
+            // The application can change the session while this save waits for its turn.
+            const copy = JSON.parse(JSON.stringify(data));
+            return this.#inTurn(() => this.#stored(id).save(copy, ttlMs));
+        });
     }
     /** Calls `work` now. If the application's function `ttl` fails, that counts as a failed save. */
     #withLifetime(data, work) {
         try {
-            return work(lifetimeOf(data, this.#settings.ttl));
+            return work(this.#lifetimeOf(data));
         }
         catch (error) {
             return this.#inTurn(() => Promise.reject(error));
         }
     }
+    #lifetimeOf(data) {
+        // After a jump of this machine's clock, the cookie's expiry says nothing. `touch` sets it from `maxAge`.
+        const hasJumped = Math.abs(Date.now() - now() - this.#ownOffsetMs) >= TOLERANCE_MS;
+        if (hasJumped && typeof data.touch === "function")
+            data.touch();
+        return lifetimeOf(data, this.#settings.ttl);
+    }
     #touch(id, data) {
-        const { ttl, disableTouch, rolling } = this.#settings;
+        const { disableTouch, rolling } = this.#settings;
         if (disableTouch)
             return Promise.resolve();
-        return this.#inTurn(() => this.#stored(id).renew(data, lifetimeOf(data, ttl), rolling));
+        return this.#inTurn(() => this.#stored(id).renew(data, this.#lifetimeOf(data), rolling));
     }
     #destroy(id) {
         this.#destroyed.add(id);

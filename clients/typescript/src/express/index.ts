@@ -8,7 +8,14 @@ import { invalid } from "../arguments.js";
 import type { Client } from "../client.js";
 import { makePrivate } from "./caching.js";
 import { holdWhileSaving } from "./hold.js";
-import type { Middleware, Options, SessionModule, SessionRequest, StoreOptions } from "./types.js";
+import type {
+  Middleware,
+  Options,
+  SessionModule,
+  SessionRequest,
+  StoreOptions,
+  WebSession,
+} from "./types.js";
 import { Visit } from "./visit.js";
 
 /** With these options, express-session sends the cookie in every response for which it has a value. */
@@ -67,7 +74,7 @@ export function sessions(session: SessionModule, client: Client, options: Option
     // Each request has its own store, because express-session tells a store nothing about the request.
     const store = new session.Store();
     const visit = new Visit(settings, request, store, next);
-    const sendCookieOf = replaceIdInCookie(request, response);
+    const sendCookieOf = replaceIdInCookie(request, response, client);
     const { end } = response;
 
     session({ ...options, ...ALWAYS_SEND, store })(request, response, (error) => {
@@ -90,7 +97,11 @@ export function sessions(session: SessionModule, client: Client, options: Option
  *
  * Call this function before express-session, and the returned one afterwards.
  */
-function replaceIdInCookie(request: SessionRequest, response: ServerResponse): (visit: Visit) => void {
+function replaceIdInCookie(
+  request: SessionRequest,
+  response: ServerResponse,
+  client: Client,
+): (visit: Visit) => void {
   let restoreId = () => {};
 
   const inner = response.writeHead;
@@ -114,9 +125,10 @@ function replaceIdInCookie(request: SessionRequest, response: ServerResponse): (
       const { sessionID, session } = request;
       restoreId = () => Object.assign(request, { sessionID }, session && { session });
       request.sessionID = visit.cookieValue();
-      if (session && visit.isSuspended) {
+      if (session && request.sessionID) {
+        const cookie = withMaxAge(session.cookie, client);
         // The lifetime of the suspended session is unknown, so the cookie ends with the browser.
-        const cookie = Object.assign(Object.create(session.cookie), { expires: null });
+        if (visit.isSuspended) cookie.expires = null;
         request.session = Object.assign(Object.create(session), { cookie });
       }
       try {
@@ -126,4 +138,20 @@ function replaceIdInCookie(request: SessionRequest, response: ServerResponse): (
       }
     };
   };
+}
+
+/**
+ * Returns a view of a cookie whose end does not depend on this machine's clock. express-session sends only
+ * `Expires`, so a browser would drop the cookie of a worker that is behind.
+ */
+function withMaxAge(cookie: WebSession["cookie"], client: Client): WebSession["cookie"] {
+  const attributes = () => {
+    const data = Reflect.get(cookie, "data", view);
+    const leftMs = view.maxAge;
+    if (typeof leftMs !== "number") return data;
+    return { ...data, expires: new Date(client.clock.now() + leftMs), maxAge: Math.ceil(leftMs / 1000) };
+  };
+
+  const view = Object.create(cookie, { data: { get: attributes } });
+  return view;
 }
