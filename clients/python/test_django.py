@@ -7,10 +7,12 @@ URLs to its replicas 0 and 1. If the variable `QUICK_TESTS` is not empty, slow t
 """
 
 import asyncio
+import io
 import itertools
 import json
 import multiprocessing
 import os
+import pickle
 import subprocess
 import sys
 import time
@@ -636,7 +638,7 @@ class CacheTests(SimpleTestCase):
             self.assertEqual((cache.incr("hits"), cache.count("hits", 1)), (1, 1))
 
             end = time.monotonic() + 60
-            while left := list(cache.client.entries("django/cache//")):
+            while (left := list(cache.client.keys("django/cache//"))) != ["django/cache//mark"]:
                 self.assertLess(time.monotonic(), end, left)
                 time.sleep(0.1)
 
@@ -733,6 +735,73 @@ class CacheTests(SimpleTestCase):
             self.assertEqual(
                 (hits(), cache.touch("hits"), cache.delete("hits")), ([None, None], False, False)
             )
+
+    def test_touch_undoes_no_clear(self) -> None:
+        for is_first_clear in (True, False):
+            if is_first_clear:
+                cache.client.delete_prefix("django/cache//")
+            hit("default", 5)
+
+            with partition():
+                cache.clear()
+                hit("there", 2)
+
+            self.assertEqual((hits(), cache.touch("hits"), cache.delete("hits")), ([None] * 2, False, False))
+            hit("default", 3)
+            self.assertEqual(hits(), [3, 3])
+
+    def test_touch_undoes_neither_of_two_clears(self) -> None:
+        with partition():
+            for alias in ("default", "there"):
+                caches[alias].clear()
+                caches[alias].set_many({f"touched/{alias}": 1, f"set/{alias}": 1})
+                caches[alias].touch(f"touched/{alias}")
+        cache.touch("set/there")
+        exchange()
+
+        keys = ["touched/default", "touched/there", "set/default", "set/there"]
+        found = [list(caches[alias].get_many(keys)) for alias in ("default", "there")]
+        self.assertEqual(found, [["set/default", "set/there"]] * 2)
+
+    def test_value_after_a_clear_gets_no_cleared_increments(self) -> None:
+        hit("default", 5)
+
+        with partition():
+            cache.clear()
+            hit("default", 2)
+            hit("there", 3)
+
+        self.assertEqual(hits(), [2, 2])
+
+    def test_full_read_knows_the_marks(self) -> None:
+        keys = ["cleared", "kept", *map(str, range(498))]
+        cache.set("cleared", 1)
+        with counting_requests() as send:
+            cache.get_many(keys)
+
+        with partition():
+            cache.clear()
+            caches["there"].touch("cleared")
+            cache.set("kept", 1)
+            cache.touch("kept")
+
+        self.assertEqual((send.call_count, cache.get_many(keys)), (1, {"kept": 1}))
+
+    def test_workers_without_marks_share_the_cache(self) -> None:
+        key = "django/cache//value/:1:price"
+        cache.set("price", 1)
+        cache.touch("price")
+
+        # Such a worker reads and writes only the two first parts of a record, and its `clear` leaves no mark.
+        stream = io.BytesIO(cache.client.get(key))
+        value, history = pickle.load(stream), pickle.load(stream)
+        cache.client.put(key, pickle.dumps(value) + pickle.dumps(history))
+        before = cache.get("price")
+        with partition():
+            cache.client.delete_prefix("django/cache//")
+            caches["there"].touch("price")
+
+        self.assertEqual((len(value), len(history), before, cache.get("price")), (4, 5, 1, None))
 
     def test_deleted_increments_stay_deleted_and_others_count(self):
         hit("default", 5)
@@ -895,16 +964,17 @@ class CacheTests(SimpleTestCase):
         def same_key(key, prefix, version):
             return key
 
-        prefixes = ["", "pages", "pages:1", "pages/value"]
+        prefixes = ["", "pages", "pages:1", "pages/value", "pages/mark"]
         several = [Cache(HERE, {"KEY_PREFIX": prefix, "KEY_FUNCTION": same_key}) for prefix in prefixes]
         for one in several:
             one.set("key", one.key_prefix)
+            one.touch("key")
             one.count("key", 60)
 
         several[1].clear()
 
         found = [(one.get("key"), one.count("key", 60)) for one in several]
-        self.assertEqual(found, [("", 2), (None, 1), ("pages:1", 2), ("pages/value", 2)])
+        self.assertEqual(found, [("", 2), (None, 1), ("pages:1", 2), ("pages/value", 2), ("pages/mark", 2)])
 
     def test_options_are_accepted_or_refused_with_a_remedy(self):
         Cache(f"{HERE};{THERE}", {"OPTIONS": {"MAX_ENTRIES": 10, "CULL_FREQUENCY": 2, "timeout": 1}})

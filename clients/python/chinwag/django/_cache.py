@@ -2,7 +2,7 @@
 
 A cache entry uses up to four keys: its value, a counter of the increments since the value was written, a map
 of their runs, and a set of claims. `_entry` explains the runs. A claim is a random name by which a call of
-`add` announces itself to concurrent calls.
+`add` announces itself to concurrent calls. One more key has the mark of the latest `clear`.
 
 All keys of a cache begin with its `KEY_PREFIX`, even under a `KEY_FUNCTION`, so that `clear` finds only them.
 """
@@ -15,6 +15,7 @@ import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from itertools import chain
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
@@ -68,8 +69,9 @@ _REDIS_SETTINGS = (
 #: Django's session engines that keep sessions as ordinary entries of a cache.
 _CACHE_ENGINES = ("django.contrib.sessions.backends.cache", "django.contrib.sessions.backends.cached_db")
 
-#: The most entries in one read. Each takes two of its 1,000 keys.
-_READS_MAX = 500
+#: The most keys in one read, and the most entries, each of which takes two.
+_KEYS_MAX = 1000
+_READS_MAX = _KEYS_MAX // 2
 
 #: The most entries in one batch. Each takes up to four of its 1,000 changes.
 _WRITES_MAX = 250
@@ -120,7 +122,7 @@ class Cache(BaseCache):
         self._prefix = f"django/cache/{quote(str(self.key_prefix), safe='')}/"
         self._values, self._increments = self._prefix + "value/", self._prefix + "incr/"
         self._claims, self._events = self._prefix + "add/", self._prefix + "count/"
-        self._runs = self._prefix + "runs/"
+        self._runs, self._mark = self._prefix + "runs/", self._prefix + "mark"
         self._parts_of_value = [self._values, self._increments]
 
     def count(self, key: str, window: float, version: int | None = None) -> int:
@@ -193,7 +195,8 @@ class Cache(BaseCache):
 
     def clear(self) -> None:
         """Deletes the entries of all caches with this `KEY_PREFIX`, but no session and no other key."""
-        _across_sessions(lambda: self.client.delete_prefix(self._prefix))
+        mark: Change = {"put": {"key": self._mark, "value": uuid.uuid4().hex}}
+        _across_sessions(lambda: self.client.batch([{"delete_prefix": self._prefix}, mark]))
 
     # Django's own forms of the next methods work key by key, and its `aincr` loses concurrent increments.
 
@@ -212,7 +215,7 @@ class Cache(BaseCache):
         return await sync_to_async(self.incr)(key, delta, version)
 
     def _lifetime(self, timeout: Any) -> float:
-        """Returns the seconds for a `timeout` of Django, whose `get_backend_timeout` adds our own clock."""
+        """Returns the seconds for a `timeout` of Django, whose own method would add the worker's clock."""
         if timeout is DEFAULT_TIMEOUT:
             timeout = self.default_timeout
         if timeout is None:
@@ -290,7 +293,8 @@ class Cache(BaseCache):
         """Replaces what was read by one record with this deadline. Returns whether the entry has a value."""
         if entry.record is None:
             return False
-        return not self._write([_Write(key, replace(entry.record, deadline=deadline))], context=entry.context)
+        record = replace(entry.record, deadline=deadline, marks=entry.marks)
+        return not self._write([_Write(key, record)], context=entry.context)
 
     def _delete(self, keys: list[str]) -> bool:
         """Replaces entries by tombstones, and tells whether any had a value or events."""
@@ -309,7 +313,9 @@ class Cache(BaseCache):
 
     def _read_many(self, keys: list[str], parts: list[str]) -> dict[str, Entry]:
         """Reads these parts of entries, in one request if they fit."""
-        query = {"read": [part + key for key in keys for part in parts]}
+        names = [part + key for key in keys for part in parts]
+        has_room_for_mark = len(names) < _KEYS_MAX
+        query = {"read": [*names, self._mark] if has_room_for_mark else names}
         try:
             reply = _across_sessions(lambda: finish(self.client._inner._query(query, False)))
             found = {item["key"]: decode_values(item["values"]) for item in reply["answer"]["items"]}
@@ -324,15 +330,27 @@ class Cache(BaseCache):
             return self._read_many(keys[:middle], parts) | self._read_many(keys[middle:], parts)
 
         now = members_time(self.client)
-        return {key: self._entry(key, found, reply["context"], now) for key in keys}
+        records = {
+            key: [Record.decode(data, now) for data in _of_type(bytes, found.get(self._values + key, []))]
+            for key in keys
+        }
 
-    def _entry(self, key: str, found: dict[str, list[Any]], context: str, now: float) -> Entry:
+        # Only `get_many` fills a read. It can use marks from a later state, because it writes nothing.
+        if not has_room_for_mark and any(one.marks is not None for one in chain(*records.values())):
+            found[self._mark] = _across_sessions(lambda: self.client.lookup(self._mark)).values
+
+        return {key: self._entry(key, records[key], found, reply["context"], now) for key in keys}
+
+    def _entry(
+        self, key: str, records: list[Record], found: dict[str, list[Any]], context: str, now: float
+    ) -> Entry:
         return Entry(
-            [Record.decode(data, now) for data in _of_type(bytes, found.get(self._values + key, []))],
+            records,
             sum(found.get(self._increments + key, [])),
             next(iter(_of_type(dict, found.get(self._runs + key, []))), {}),
             set().union(*found.get(self._claims + key, [])),
             bool(found.get(self._events + key)),
+            frozenset(_of_type(str, found.get(self._mark, []))),
             context,
             now,
         )

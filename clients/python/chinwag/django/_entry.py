@@ -7,6 +7,10 @@ overlap once, `incr` also stores its writer's running total, a *run*, and a reco
 A `touch` writes the value and the sum again, which would undo a concurrent `delete`. So `delete` leaves a
 *tombstone*: an expired record that says what it has removed. A later `add` takes that over.
 
+For the same reason, `clear` replaces the cache's *mark*, a random text. A `touch` stores the marks that it
+has read in its record, which counts only while the cache has exactly these. Concurrent calls of `clear` leave
+several marks, and each of them hides what was touched without it.
+
 All times are those of the members, in seconds since 1970.
 """
 
@@ -81,6 +85,8 @@ class Record:
     deleted: Deleted = field(default_factory=Deleted)
     #: The parts of `runs` that were deleted, and so are subtracted from `increments` again.
     cleared: dict[RunId, Run] = field(default_factory=dict)
+    #: The cache's marks when this value was read to be written again, or `None` for a new value.
+    marks: frozenset[str] | None = None
 
     @classmethod
     def new(cls, pickled: bytes, now: float, deadline: float) -> Self:
@@ -99,17 +105,22 @@ class Record:
         since, origins, runs, deleted, cleared = pickle.load(stream)
         deleted = Deleted(*deleted)
         runs, cleared = _decode_runs(runs), _decode_runs(cleared)
-        return cls(written, increments, deadline, pickled, since, frozenset(origins), runs, deleted, cleared)
+        origins = frozenset(origins)
+        marks = frozenset(pickle.load(stream)) if stream.tell() < len(data) else None
+        return cls(written, increments, deadline, pickled, since, origins, runs, deleted, cleared, marks)
 
     def encode(self) -> bytes:
         value = (self.written, self.increments, self.deadline, self.pickled)
         runs, cleared = _encode_runs(self.runs), _encode_runs(self.cleared)
         history = (self.since, list(self.origins), runs, tuple(self.deleted), cleared)
-        return pickle.dumps(value) + pickle.dumps(history)
+
+        # The marks come last, where a worker that does not know them stops reading.
+        marks = b"" if self.marks is None else pickle.dumps(sorted(self.marks))
+        return pickle.dumps(value) + pickle.dumps(history) + marks
 
     def without_value(self) -> Self:
         """Returns the tombstone that this record has taken over."""
-        return replace(self, increments=0, deadline=0, pickled=b"", runs=self.cleared)
+        return replace(self, increments=0, deadline=0, pickled=b"", runs=self.cleared, marks=None)
 
 
 class Progress(NamedTuple):
@@ -140,16 +151,17 @@ class Entry:
         fields: dict[str, str],
         claims: set[str],
         has_events: bool,
+        marks: frozenset[str],
         context: str,
         now: float,
     ) -> None:
         self.claims, self.has_events, self.context = claims, has_events, context
-        #: The time of the read.
-        self.now = now
+        #: The cache's marks, and the time of the read.
+        self.marks, self.now = marks, now
 
         self._records = []
         for record in records:
-            if record.deadline > now:
+            if record.deadline > now and record.marks in (None, marks):
                 self._records.append(record)
             elif record.deleted.kept_until > now:
                 self._records.append(record.without_value())
