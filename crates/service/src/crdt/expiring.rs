@@ -12,7 +12,11 @@ use chinwag_proto::{
 };
 use derive_where::derive_where;
 use serde::{Deserialize, Serialize};
-use std::{collections::BTreeSet, ops::RangeBounds};
+use std::{
+    borrow::Cow,
+    collections::BTreeSet,
+    ops::{Range, RangeBounds},
+};
 
 /// Maximum number of rows of one table in an [`Expiry`]. A replica handles no request while it applies an
 /// expiry.
@@ -289,21 +293,16 @@ impl<K: Key + Datum> Deadlines<K> {
         }
     }
 
-    pub fn clear(&mut self) {
-        self.rows.clear();
-    }
-
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// Returns whether one of the selected rows is overdue, or `None` if many others are.
-    pub fn has_overdue(&self, now_ms: u64, is_selected: impl Fn(&K) -> bool) -> Option<bool> {
-        let mut overdue = self.rows.range_keys(..).take_while(|row| row.0 <= now_ms);
-        if overdue.by_ref().take(EXPIRY_ROWS_MAX).any(|row| is_selected(&row.1)) {
-            return Some(true);
-        }
-        overdue.next().is_none().then_some(false)
+    /// Returns the entries in a range, each of which is a deadline and the key of its row.
+    pub fn range(
+        &self,
+        entries: Range<&(u64, K)>,
+    ) -> impl DoubleEndedIterator<Item = (u64, K)> + use<'_, K> {
+        self.rows.range_keys(entries).map(Cow::into_owned)
     }
 
     /// Returns the keys of the selected rows that have been overdue longest, up to the limits of one

@@ -7,14 +7,15 @@
 use super::{
     Direction, Expired, StoreOp, Version,
     counters::AdditionName,
+    deadlines::CountedDeadlines,
     deletions::Budget,
     requests::PLACE_BYTES,
     zones::{DeletedRange, ZonedTable},
 };
-use crate::crdt::{Data, Deadlines, Expiry, Place, Register, Timed};
+use crate::crdt::{Data, Expiry, Place, Register, Timed};
 use chinwag_proto::{
     causal::{ClientId, RequestId, Serial, Timestamp},
-    service::{AppliedUpdate, Datum, Recent},
+    service::{AppliedUpdate, Datum, Keys, Recent},
     storage::{Key, Tables},
 };
 use derive_where::derive_where;
@@ -26,9 +27,8 @@ use std::{
     ops::{Bound, RangeInclusive},
 };
 
-/// Beyond this many rows, [`Collection::has_overdue`] first tries the index of deadlines, so that a query for
-/// a part of a large collection need not read the whole.
-const SEARCHED_ROWS_MAX: u64 = 200;
+/// The number of rows that cost as much as the start of a scan on disk.
+const SEEK_ROWS: usize = 64;
 
 /// All rows of one kind, such as the elements of all sets. A row is addressed by its key in the store and a
 /// [`Name`] within that key.
@@ -41,7 +41,7 @@ const SEARCHED_ROWS_MAX: u64 = 200;
 #[serde(bound = "N: Name, T: Datum")]
 pub(super) struct Collection<N: Name, T: Clone> {
     table: ZonedTable<RowKey<N>, Register<Timed<T>>>,
-    deadlines: Deadlines<RowKey<N>>,
+    deadlines: CountedDeadlines<RowKey<N>>,
 }
 
 /// A row of a key, with its name.
@@ -221,8 +221,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         self.deadlines.overdue(recent, is_recent)
     }
 
-    /// Returns whether a visible row of a key has an overdue value. For a large collection, a hidden row can
-    /// count too.
+    /// Returns whether a visible row of a key has an overdue value.
     pub fn has_overdue(
         &self,
         key: &str,
@@ -233,19 +232,24 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         if stats.expiring_rows == 0 {
             return false;
         }
-        if stats.rows > SEARCHED_ROWS_MAX
-            && let Some(found) = self.deadlines.has_overdue(now_ms, |(of_key, _)| of_key == key)
-        {
-            return found;
-        }
 
-        let mut rows = self.rows(key, stats, Bound::Included(N::least()), hidden);
-        rows.any(|(_, row)| row.is_overdue(now_ms))
+        // Millions of rows can become overdue at once, so count no more of them than a scan of the key would
+        // cost. The scans that are needed meanwhile then cost no more in total than the counting.
+        self.deadlines.count(now_ms, SEEK_ROWS + stats.rows as usize);
+        match self.deadlines.has_overdue(Keys::One(key), now_ms) {
+            Some(false) => false,
+            Some(true) if hidden.is_empty() => true,
+            // The counts include deleted rows. While a key has these, its answers need a scan too.
+            Some(true) | None => {
+                let mut rows = self.rows(key, stats, Bound::Included(N::least()), hidden);
+                rows.any(|(_, row)| row.is_overdue(now_ms))
+            }
+        }
     }
 
-    /// Returns whether a key with this prefix has an overdue row, or `None` if many other keys have.
-    pub fn has_overdue_in_prefix(&self, prefix: &str, now_ms: u64) -> Option<bool> {
-        self.deadlines.has_overdue(now_ms, |(key, _)| key.starts_with(prefix))
+    /// Returns the index of the rows by deadline, which includes the hidden rows.
+    pub fn deadlines(&self) -> &CountedDeadlines<RowKey<N>> {
+        &self.deadlines
     }
 
     /// Removes the overdue values of a row.

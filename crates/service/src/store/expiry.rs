@@ -4,14 +4,20 @@
 
 use super::{
     Collections, Direction, ElementPage, KeyRow, Page, Store, StoreOp, StoreQuery,
-    batch::ValueKind, counters::AdditionName, pages::QueryView,
+    batch::ValueKind,
+    counters::AdditionName,
+    pages::{PageContent, QueryView},
+    requests::entry_bytes,
 };
 use crate::crdt::{Expiry, Place};
-use chinwag_proto::service::{AppliedUpdate, Recent};
+use chinwag_proto::service::{AppliedUpdate, Keys, Recent};
 use serde::{Deserialize, Serialize};
 
-/// How many keys of a watched prefix a replica searches for overdue values. It does so for each notification,
-/// as long as it has many overdue values that it cannot remove.
+/// How many overdue rows of each kind a query of a prefix counts. If there are more, the next queries
+/// continue.
+const COUNTED_ROWS_MAX: usize = 5_000;
+
+/// How many keys of a watched prefix a replica searches for overdue values, if their counts do not tell.
 const SEARCHED_KEYS_MAX: usize = 5_000;
 
 /// Identifies something that has expired under a key: its value, or one addition, element or field.
@@ -54,23 +60,17 @@ impl Store {
 
     /// Returns whether a key that this query reads has an overdue value, element or addition.
     pub(super) fn has_overdue(&self, query: &StoreQuery, now_ms: u64) -> bool {
-        // The keys alone fill a page later than with their values, so these are no fewer.
-        let in_page = |page: &Page, direction| {
-            let rows = page.take(self.rows_in(page, direction), |(key, _)| key.len());
-            rows.iter().any(|(key, row)| self.is_overdue(key, row, now_ms))
-        };
-        let in_key = |key: &String| {
-            self.visible_row(key).is_some_and(|row| self.is_overdue(key, &row, now_ms))
-        };
-
         match query.view() {
+            // Any overdue element counts for a page of elements, because that has their total number.
             QueryView::Get(key)
             | QueryView::Lookup(key)
             | QueryView::Elements(ElementPage { key, .. }, _)
             | QueryView::Length(key)
-            | QueryView::Element { key, .. } => in_key(key),
-            QueryView::Read(keys) => keys.iter().any(in_key),
-            QueryView::Page(_, page, direction) => in_page(page, direction),
+            | QueryView::Element { key, .. } => self.has_overdue_in_key(key, now_ms),
+            QueryView::Read(keys) => keys.iter().any(|key| self.has_overdue_in_key(key, now_ms)),
+            QueryView::Page(content, page, direction) => {
+                self.has_overdue_in_page(content, page, direction, now_ms)
+            }
             // These come with their deadlines.
             QueryView::Parts(_) => false,
             // A subscriber has all pages.
@@ -78,28 +78,91 @@ impl Store {
         }
     }
 
-    /// Returns whether a key with this prefix may have an overdue value. If both the overdue rows and the
+    fn has_overdue_in_key(&self, key: &str, now_ms: u64) -> bool {
+        self.visible_row(key).is_some_and(|row| self.is_overdue(key, &row, now_ms))
+    }
+
+    /// Returns whether a key of a page has an overdue value. It reads no further than the answer does.
+    fn has_overdue_in_page(
+        &self,
+        content: PageContent,
+        page: &Page,
+        direction: Direction,
+        now_ms: u64,
+    ) -> bool {
+        self.count_overdue(now_ms, COUNTED_ROWS_MAX);
+        if self.has_counted_overdue(Keys::Prefix(&page.prefix), now_ms) == Some(false) {
+            return false;
+        }
+
+        match content {
+            // This answer reads no values, and they can be large.
+            PageContent::Keys => self.keys_in(page, direction).iter().any(|key| {
+                self.has_counted_overdue(Keys::One(key), now_ms) != Some(false)
+                    && self.has_overdue_in_key(key, now_ms)
+            }),
+            // The sizes of the values decide where these pages end.
+            PageContent::Entries | PageContent::Items => {
+                let entries = self.rows_in(page, direction).map(|(key, row)| {
+                    let is_overdue = self.is_overdue(&key, &row, now_ms);
+                    let values = self.values(&key, &row);
+                    (entry_bytes(&(key, values)), is_overdue)
+                });
+                page.take(entries, |(bytes, _)| *bytes).iter().any(|(_, is_overdue)| *is_overdue)
+            }
+        }
+    }
+
+    /// Returns whether a key with this prefix may have an overdue value. If the counts do not tell, and the
     /// keys are too many to search, it says yes.
     fn has_overdue_in_prefix(&self, prefix: &str, now_ms: u64) -> bool {
-        let Collections { counters, sets, maps, lists } = &self.collections;
-        let by_deadlines = [
-            self.deadlines.has_overdue(now_ms, |key| key.starts_with(prefix)),
-            counters.has_overdue_in_prefix(prefix, now_ms),
-            sets.has_overdue_in_prefix(prefix, now_ms),
-            maps.has_overdue_in_prefix(prefix, now_ms),
-            lists.has_overdue_in_prefix(prefix, now_ms),
-        ];
-        if by_deadlines.contains(&Some(true)) {
-            return true;
-        }
-        if !by_deadlines.contains(&None) {
-            return false;
+        self.count_overdue(now_ms, COUNTED_ROWS_MAX);
+        if let Some(is_found) = self.has_counted_overdue(Keys::Prefix(prefix), now_ms) {
+            return is_found;
         }
 
         let page = Page { prefix: prefix.into(), ..Page::default() };
         let mut rows = self.rows_in(&page, Direction::Forward);
         let mut searched = rows.by_ref().take(SEARCHED_KEYS_MAX);
-        searched.any(|(key, row)| self.is_overdue(&key, &row, now_ms)) || rows.next().is_some()
+        let is_found = searched.any(|(key, row)| self.is_overdue(&key, &row, now_ms));
+        if is_found || rows.next().is_none() {
+            return is_found;
+        }
+
+        // A refusal would make the subscriber load all these keys again, so more counting is worth its cost.
+        self.count_overdue(now_ms, self.limits.overdue_rows);
+        self.has_counted_overdue(Keys::Prefix(prefix), now_ms).unwrap_or(true)
+    }
+
+    /// Counts the rows of each kind that have become overdue since the last query, up to a limit.
+    fn count_overdue(&self, now_ms: u64, rows_max: usize) {
+        let Collections { counters, sets, maps, lists } = &self.collections;
+        self.deadlines.count(now_ms, rows_max);
+        counters.deadlines().count(now_ms, rows_max);
+        sets.deadlines().count(now_ms, rows_max);
+        maps.deadlines().count(now_ms, rows_max);
+        lists.deadlines().count(now_ms, rows_max);
+    }
+
+    /// Returns whether one of these keys has an overdue row of any kind, or `None` if the counts do not tell.
+    /// A deleted row counts until it is freed.
+    fn has_counted_overdue(&self, keys: Keys<'_>, now_ms: u64) -> Option<bool> {
+        let Collections { counters, sets, maps, lists } = &self.collections;
+        let by_kind = [
+            self.deadlines.has_overdue(keys, now_ms),
+            counters.deadlines().has_overdue(keys, now_ms),
+            sets.deadlines().has_overdue(keys, now_ms),
+            maps.deadlines().has_overdue(keys, now_ms),
+            lists.deadlines().has_overdue(keys, now_ms),
+        ];
+
+        if by_kind.contains(&Some(true)) {
+            Some(true)
+        } else if by_kind.contains(&None) {
+            None
+        } else {
+            Some(false)
+        }
     }
 
     fn is_overdue(&self, key: &str, row: &KeyRow, now_ms: u64) -> bool {

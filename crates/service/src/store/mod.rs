@@ -16,7 +16,7 @@
 //! | `collection.rs`, `elements.rs` | the rows of counters, sets, maps and lists, and their pagination |
 //! | `counters.rs` | *folds*, which replace old additions to a counter by their sum |
 //! | `deletions.rs`, `zones.rs` | *tombstones* for large deletions, and *zones*, by which scans skip them |
-//! | `expiry.rs` | values with a time to live |
+//! | `expiry.rs`, `deadlines.rs` | values with a time to live, and their index |
 //! | `locks.rs` | locks with leases, and the *places* in their queues |
 //! | `pages.rs`, `parts.rs` | pages of keys, in either direction; all data with deadlines, for an export |
 //! | `watch.rs` | subscriptions to a prefix; *renewals*, which rewrite an expiring value unchanged |
@@ -27,6 +27,7 @@ mod collection;
 mod conditions;
 mod context;
 mod counters;
+mod deadlines;
 mod deletions;
 mod elements;
 mod expiry;
@@ -53,7 +54,7 @@ pub use requests::{
 };
 pub use watch::Changes;
 
-use crate::crdt::{Data, Deadlines, Place, Register, Timed};
+use crate::crdt::{Data, Place, Register, Timed};
 use admission::uses_of_stored_values;
 use batch::ValueKind;
 use chinwag_proto::{
@@ -63,6 +64,7 @@ use chinwag_proto::{
 };
 use collection::{Collection, CollectionStats};
 use counters::{AdditionName, FoldProgress, FoldedSum};
+use deadlines::CountedDeadlines;
 use deletions::{Budget, Tombstones, VisibleStore};
 use derive_where::derive_where;
 use pages::QueryView;
@@ -134,7 +136,7 @@ pub struct Store {
     keys: ZonedTable<String, KeyRow>,
     collections: Collections,
     /// An index of the keys whose texts or bytes expire.
-    deadlines: Deadlines<String>,
+    deadlines: CountedDeadlines<String>,
     /// An index of the leases. Invariant: it has one row for each place in a lock's queue, which consists of
     /// the `position` and `after_ms` of its [`Timeout`] and the lock's key.
     #[serde(with = "crate::crdt::rows")]
@@ -168,11 +170,13 @@ struct Limits {
     zone_rows: usize,
     /// The number of additions beyond which a counter is folded.
     counter_rows: u64,
+    /// The number of overdue rows of each kind that the watch of a long prefix counts before it gives up.
+    overdue_rows: usize,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { step_rows: 1_024, zone_rows: 2_048, counter_rows: 128 }
+        Self { step_rows: 1_024, zone_rows: 2_048, counter_rows: 128, overdue_rows: 250_000 }
     }
 }
 
@@ -622,7 +626,8 @@ impl Store {
     /// tombstones, zones and folds.
     #[doc(hidden)]
     pub fn with_smallest_steps() -> Self {
-        Self { limits: Limits { step_rows: 0, zone_rows: 1, counter_rows: 0 }, ..Self::default() }
+        let limits = Limits { step_rows: 0, zone_rows: 1, counter_rows: 0, ..Limits::default() };
+        Self { limits, ..Self::default() }
     }
 
     /// Sets how many rows a step frees or folds, and beyond how many a counter is long. Call this before the

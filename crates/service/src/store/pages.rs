@@ -224,20 +224,20 @@ impl Store {
         direction: Direction,
     ) -> StoreAnswer {
         match content {
-            PageContent::Keys => self.keys_in(page, direction),
+            PageContent::Keys => StoreAnswer::Keys(self.keys_in(page, direction)),
             PageContent::Entries => self.entries_in(page, direction),
             PageContent::Items => self.items_in(page, direction),
         }
     }
 
-    fn keys_in(&self, page: &Page, direction: Direction) -> StoreAnswer {
+    pub(super) fn keys_in(&self, page: &Page, direction: Direction) -> Vec<String> {
         // Without tombstones, every stored key is visible, so no value has to be read.
         if self.tombstones.is_empty() {
             let mut keys = self.keys.rows.range_keys(page.keys(direction));
             let keys = std::iter::from_fn(|| direction.next(&mut keys)).map(Cow::into_owned);
-            return StoreAnswer::Keys(page.take(keys, String::len));
+            return page.take(keys, String::len);
         }
-        StoreAnswer::Keys(page.take(self.rows_in(page, direction).map(|(key, _)| key), String::len))
+        page.take(self.rows_in(page, direction).map(|(key, _)| key), String::len)
     }
 
     fn entries_in(&self, page: &Page, direction: Direction) -> StoreAnswer {

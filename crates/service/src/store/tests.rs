@@ -922,11 +922,9 @@ fn queries_of(key: &str) -> Vec<StoreQuery> {
 
 #[test]
 fn only_queries_of_an_overdue_key_read_overdue() {
-    let text: Fill = |_| StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: None };
-    for fill in [text, add, insert, set_field, push] {
+    for fill in [write_text, add, insert, set_field, push] {
         let mut store = filled(1, |_| StoreOp::Put { key: "other".into(), value: key() });
-        let mut op = fill(1);
-        *op.ttl_ms_mut().unwrap() = Some(1_000);
+        let op = expiring(fill(1), 1_000);
         with_update(2, 1, &op, |update| store.apply(update));
 
         for (query, of_other) in queries_of(&key()).iter().zip(queries_of("other")) {
@@ -938,25 +936,197 @@ fn only_queries_of_an_overdue_key_read_overdue() {
     }
 }
 
+/// Returns an operation with another time to live.
+fn expiring(mut op: StoreOp, ttl_ms: u64) -> StoreOp {
+    *op.ttl_ms_mut().unwrap() = Some(ttl_ms);
+    op
+}
+
+/// Returns an operation for another key.
+fn moved(mut op: StoreOp, to: &str) -> StoreOp {
+    let (StoreOp::Write { key, .. }
+    | StoreOp::Add { key, .. }
+    | StoreOp::Insert { key, .. }
+    | StoreOp::SetField { key, .. }
+    | StoreOp::Push { key, .. }) = &mut op
+    else {
+        panic!("{op:?}")
+    };
+    *key = to.into();
+    op
+}
+
+fn write_text(_: u64) -> StoreOp {
+    StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: None }
+}
+
+/// Returns a store on disk with 1,000 rows of a key that expire at 2,001 to 3,000 ms, the last row first.
+/// They follow `others` rows of other keys, which expire at 1 ms.
+fn behind_a_backlog(fill: Fill, others: u64) -> (Store, Arc<CountingDisk>) {
+    on_disk(&filled(1_000 + others, |number| match number {
+        ..=1_000 => expiring(fill(number), 3_001 - number),
+        _ => expiring(moved(fill(number), &format!("other/{}", number % 300)), 1),
+    }))
+}
+
+/// Returns whether a query reads an overdue value, and checks that this reads no more rows than its answer.
+fn reads_overdue_cheaply(
+    store: &Store,
+    disk: &CountingDisk,
+    query: &StoreQuery,
+    now_ms: u64,
+) -> bool {
+    disk.reads.store(0, Relaxed);
+    let is_overdue = store.reads_overdue(query, now_ms);
+    let check_reads = disk.reads.swap(0, Relaxed);
+
+    // A listing of keys reads one more row to confirm a refusal.
+    let _ = store.check_answer(query, &store.answer(query));
+    let answer_reads = disk.reads.load(Relaxed);
+    let reads_max = answer_reads + usize::from(is_overdue);
+    assert!(check_reads <= reads_max, "{check_reads} and {answer_reads} reads for {query:?}");
+    is_overdue
+}
+
 #[test]
-fn search_for_overdue_elements_reads_few_rows() {
-    // Another set has 400 elements that expire earlier, and the last element is the next one to expire.
-    let (store, disk) = on_disk(&filled(3_000, |number| {
-        let (key, ttl_ms) =
-            if number <= 400 { ("other".into(), number) } else { (key(), 4_000 - number) };
-        StoreOp::Insert { key, element: name(number), ttl_ms: Some(ttl_ms) }
+fn check_for_overdue_values_reads_no_more_than_the_answer() {
+    for fill in KINDS {
+        let (store, disk) = behind_a_backlog(fill, 300);
+
+        for (now_ms, is_overdue) in [(2_000, false), (2_001, true), (1_999, false)] {
+            // The first query at a new time counts the rows that have become overdue.
+            store.reads_overdue(&StoreQuery::Changes(String::new()), now_ms);
+
+            for query in queries_of(&key()) {
+                let found = reads_overdue_cheaply(&store, &disk, &query, now_ms);
+                assert_eq!(found, is_overdue, "{query:?} at {now_ms} ms");
+            }
+        }
+    }
+}
+
+#[test]
+fn queries_share_the_counting_of_a_large_backlog() {
+    let (store, disk) = behind_a_backlog(push, 2_500);
+
+    let reads = [(); 5].map(|()| {
+        assert!(!store.reads_overdue(&StoreQuery::Length(key()), 1_000));
+        disk.reads.swap(0, Relaxed)
+    });
+
+    // Until the third query has counted the rest, each one also scans its key.
+    assert_eq!(reads, [2_066, 2_066, 373, 1, 1]);
+}
+
+/// As in a rate limit, one row of the key is written and one expires between any two queries.
+#[test]
+fn steady_writes_and_expiries_cause_no_scan() {
+    for fill in KINDS {
+        let (mut store, disk) = behind_a_backlog(fill, 300);
+        let query = StoreQuery::Length(key());
+        store.reads_overdue(&query, 2_000);
+
+        for step in 1..=20 {
+            let (now_ms, number) = (2_000 + step, 2_000 + 2 * step);
+            let own = Recent { deadlines_from_ms: 2_000, ..Recent::all(now_ms) };
+            for (number, op, is_overdue) in [
+                (number, expiring(fill(number), 3_000 + step), true),
+                (number + 1, store.recent_expiry(own).unwrap(), false),
+            ] {
+                with_update(number, number - 1, &op, |update| store.apply(update));
+
+                disk.reads.store(0, Relaxed);
+                assert_eq!(store.reads_overdue(&query, now_ms), is_overdue, "{op:?}");
+                assert!(disk.reads.load(Relaxed) <= 1, "{:?} after {op:?}", disk.reads);
+            }
+        }
+    }
+}
+
+#[test]
+fn check_of_a_page_ends_with_the_page() {
+    // Two values fill a page, and only the key in the middle is overdue.
+    let (store, disk) = on_disk(&filled(21, |number| StoreOp::Write {
+        key: name(number),
+        value: Blob::Text("x".repeat(PAGE_BYTES / 2)),
+        ttl_ms: Some(if number == 11 { 1 } else { 1_000 }),
     }));
+    store.reads_overdue(&StoreQuery::Changes(String::new()), 1);
 
-    let reads_overdue =
-        |key: &str, now_ms| store.reads_overdue(&StoreQuery::Length(key.into()), now_ms);
+    for query in [PagedQuery::Entries, PagedQuery::Scan] {
+        let found = [(8, 0), (9, 0), (13, 1), (14, 1)].map(|(after, way)| {
+            let page = Page { after: Some(name(after)), ..Page::default() };
+            reads_overdue_cheaply(&store, &disk, &query(page).going(DIRECTIONS[way]), 1)
+        });
 
-    let among_few =
-        [("key", 100), ("other", 0), ("other", 1)].map(|(key, ms)| reads_overdue(key, ms));
-    let reads = disk.reads.load(Relaxed);
-    let among_many = [999, 1_000].map(|now_ms| reads_overdue("key", now_ms));
+        assert_eq!(found, [false, true, true, false]);
+    }
+    let first_keys = |limit| StoreQuery::Keys(Page { limit: Some(limit), ..Page::default() });
+    assert!(!reads_overdue_cheaply(&store, &disk, &first_keys(10), 1));
+    assert!(store.reads_overdue(&first_keys(11), 1));
+}
 
-    assert_eq!((among_few, among_many), ([false, false, true], [false, true]));
-    assert!(reads < 200, "{reads}");
+#[test]
+fn deleted_overdue_rows_do_not_refuse_their_key() {
+    let mut store = filled(300, |number| expiring(insert(number), 1));
+    store.limits.step_rows = 0;
+
+    for (number, op) in [(301, StoreOp::Delete(key())), (302, expiring(insert(0), 2))] {
+        with_update(number, number - 1, &op, |update| store.apply(update));
+    }
+
+    let found =
+        [1, 2].map(|now_ms| [(); 9].map(|()| store.reads_overdue(&StoreQuery::Get(key()), now_ms)));
+    assert_eq!(found, [[false; 9], [true; 9]]);
+}
+
+#[test]
+fn counts_of_overdue_rows_follow_any_updates_and_times() {
+    for (seed, fill) in (0..20).zip(KINDS.into_iter().chain([write_text as Fill]).cycle()) {
+        let mut random = Xoshiro256PlusPlus::seed_from_u64(seed);
+        let mut store = Store::default();
+
+        // With so few rows, an expiry lists all overdue keys.
+        for number in 1..=200 {
+            let key = format!("{:b}", random.random_range(1..40));
+            let op = match (random.random_range(0..20), store.expiry(random.random_range(0..5))) {
+                (0, _) => StoreOp::Delete(key),
+                (1, Some(expiry)) => expiry,
+                _ => expiring(moved(fill(number % 7), &key), random.random_range(1..20)),
+            };
+            with_update(number, number - 1, &op, |update| store.apply(update));
+
+            let now_ms = [0, 3, 10, 19, 20][random.random_range(0..5)];
+            let key = format!("{:b}", random.random_range(1..40));
+            let queries = queries_of(&key);
+            let query = &queries[random.random_range(0..queries.len())];
+            let expiry = store.expiry(now_ms);
+            let mut overdue = expiry.iter().flat_map(Store::keys_of_update);
+            let expected = overdue.any(|keys| !query.keys_read_among(keys).is_empty());
+            assert_eq!(store.reads_overdue(query, now_ms), expected, "seed {seed}, step {number}");
+        }
+    }
+}
+
+#[test]
+fn overdue_keys_beyond_the_memory_limit_share_their_counts() {
+    let long_key = |number: u64| format!("other/{number:016000}");
+    let (store, disk) = on_disk(&filled(1_400, |number| match number {
+        ..=1_000 => expiring(push(number), 1_000),
+        _ => expiring(moved(push(number), &long_key(number)), 1 + number % 2),
+    }));
+    store.reads_overdue(&StoreQuery::Changes(String::new()), 2);
+
+    let queries = [StoreQuery::Length, StoreQuery::Changes];
+    let of_other_key = queries.map(|query| reads_overdue_cheaply(&store, &disk, &query(key()), 2));
+    let of_neighbours = [1_001, 1_002]
+        .map(|number| queries.map(|query| store.reads_overdue(&query(long_key(number)), 1)));
+
+    assert_eq!((of_other_key, of_neighbours), ([false; 2], [[false; 2], [true; 2]]));
+    assert_eq!(
+        store.collections.lists.deadlines().has_overdue(Keys::One(&long_key(1_002)), 1),
+        None
+    );
 }
 
 #[test]
@@ -983,28 +1153,36 @@ fn subscriber_reads_overdue_values_behind_a_backlog() {
 
 #[test]
 fn subscriber_of_many_pages_reads_overdue_values_behind_a_backlog() {
-    let found = [(2_000, 999), (2_000, 1_000), (5_301, 999)].map(|(count, now_ms)| {
-        let store = filled(count, |number| {
-            let (prefix, ttl_ms) = match number {
-                ..=300 => ("other", Some(1)),
-                2_000 => ("watched", Some(1_000)),
-                _ => ("watched", None),
-            };
-            let key = format!("{prefix}/{number:040}");
-            StoreOp::Write { key, value: Blob::Text(String::new()), ttl_ms }
-        });
-        store.reads_overdue(&StoreQuery::Changes("watched/".into()), now_ms)
+    let store = filled(10_002, |number| {
+        let (prefix, ttl_ms) = match number {
+            ..=5_001 => ("other", Some(1)),
+            6_000 => ("watched", Some(1_000)),
+            _ => ("watched", None),
+        };
+        let key = format!("{prefix}/{number:05}");
+        StoreOp::Write { key, value: Blob::Text(String::new()), ttl_ms }
     });
 
-    assert_eq!(found, [false, true, true]);
+    // The first step cannot count the whole backlog, so the query searches its prefix. Only `watched/` has
+    // too many keys for that.
+    let cases = [
+        ("watched/0", 999, 0),
+        ("watched/0", 1_000, 0),
+        ("watched/", 999, 1),
+        ("watched/", 999, 0),
+    ];
+    let found = cases.map(|(prefix, now_ms, overdue_rows)| {
+        let store = Store { limits: Limits { overdue_rows, ..store.limits }, ..store.clone() };
+        store.reads_overdue(&StoreQuery::Changes(prefix.into()), now_ms)
+    });
+
+    assert_eq!(found, [false, true, false, true]);
 }
 
 #[test]
 fn recent_expiry_spares_older_values_of_each_kind() {
-    let text: Fill = |_| StoreOp::Write { key: key(), value: Blob::Text(key()), ttl_ms: None };
-    for fill in [text, add, insert, set_field, push] {
-        let mut op = fill(1);
-        *op.ttl_ms_mut().unwrap() = Some(100);
+    for fill in [write_text, add, insert, set_field, push] {
+        let op = expiring(fill(1), 100);
 
         let expires = [(499, 99), (499, 100), (500, 99)].map(|(time_ms, ttl_ms_max)| {
             let mut store = Store::default();
@@ -1232,7 +1410,7 @@ fn with_update<T>(
 }
 
 /// Returns a store after `count` updates, each of which has seen all earlier ones.
-fn filled(count: u64, fill: fn(u64) -> StoreOp) -> Store {
+fn filled(count: u64, fill: impl Fn(u64) -> StoreOp) -> Store {
     let mut store = Store::default();
     for number in 1..=count {
         with_update(number, number - 1, &fill(number), |update| store.apply(update));
