@@ -5,11 +5,12 @@ use chinwag::{AppliedUpdate, ReplicaId, ServerError, Service};
 use chinwag_harness::hosts;
 use chinwag_node::{
     protocol::Message,
-    replica::{BATCH_INPUTS_MAX, Counters, DropReason},
+    replica::{BATCH_INPUTS_MAX, Counters, DropReason, Host, HostConfig},
     storage::MemoryStorage,
     transport::{Address, Clock, Transport},
     wire::{Packet, payload::is_read},
 };
+use chinwag_proto::membership::Membership;
 use chinwag_runtime::{
     net::SystemClock,
     server::{RECEIVE_FAILURES_MAX, serve},
@@ -220,21 +221,54 @@ impl Service for Littered {
     }
 }
 
+/// A service whose expired values never end.
+#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
+struct Perishing;
+
+impl Service for Perishing {
+    type Op = ();
+    type Query = ();
+    type Answer = ();
+
+    fn apply(&mut self, _: AppliedUpdate<'_, ()>) {}
+
+    fn answer(&self, (): &()) {}
+
+    fn expiry(&self, _: u64) -> Option<()> {
+        Some(())
+    }
+}
+
+/// Serves one round that takes about this many milliseconds. Returns the host, and the number of its commits.
+fn serve_round(config: HostConfig, round_ms: usize) -> (Host, usize) {
+    let stop = AtomicBool::new(false);
+    let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
+    let mut socket = ScriptedSocket::new(VecDeque::from([Ok(vec![0])]), &stop);
+    socket.from_peers.extend(vec![vec![0]; round_ms]);
+    let clock = SteppingClock { now: Cell::default(), step: Duration::from_millis(1) };
+
+    serve(&mut host, &mut socket, &clock, &channel().1, &stop).unwrap();
+    (host, socket.flushes.len())
+}
+
 #[test]
 fn long_round_gives_garbage_collection_more_steps() {
-    let [after_short, after_long] = [1, 100].map(|count| {
-        let stop = AtomicBool::new(false);
-        let config = hosts::config_for::<Littered>(0, MEMBERSHIP);
-        let mut host = open(config, MemoryStorage::default(), Duration::ZERO);
-        let mut socket = ScriptedSocket::new(VecDeque::from([Ok(vec![0])]), &stop);
-        socket.from_peers.extend(vec![vec![0]; count]);
-        let clock = SteppingClock { now: Cell::default(), step: Duration::from_millis(1) };
-
-        serve(&mut host, &mut socket, &clock, &channel().1, &stop).unwrap();
-        socket.flushes.len()
-    });
+    let [(_, after_short), (_, after_long)] = [1, 100]
+        .map(|round_ms| serve_round(hosts::config_for::<Littered>(0, MEMBERSHIP), round_ms));
 
     assert!(after_long > after_short + 10, "{after_short} and {after_long} commits");
+}
+
+#[test]
+fn long_round_gives_expiry_more_sweeps() {
+    let [after_short, after_long] = [1, 100].map(|round_ms| {
+        let (host, _) =
+            serve_round(hosts::config_for::<Perishing>(0, Membership::new(1)), round_ms);
+        host.state().durable.replica_ts().weight()
+    });
+
+    // With the usual pause between them, the further 100 ms would hold at most 10 sweeps.
+    assert!(after_long > after_short + 20, "{after_short} and {after_long} expiries");
 }
 
 /// All timers are due at startup. A read must not wait for them, because they may write to the disk, for
