@@ -17,6 +17,7 @@ const POOL_SIZE = 64;
 const LONG_MS = 600_000;
 const LIMIT = { timeout: 60_000 };
 const NO_QUORUM = JSON.stringify({ code: "no_quorum", message: "", may_take_effect: false });
+const EVENT = 'data: {"kind":"started","updates":[],"answer":0,"cursor":"cursor-0"}\n\n';
 
 /** Grants each lock, and holds back watches and all requests for the key `slow`. */
 class FakeServer {
@@ -510,4 +511,40 @@ test("a clock that is faked before the import stops no call", LIMIT, async (cont
   const { stdout } = await promisify(execFile)("node", ["--input-type=module", "--eval", program], options);
 
   assert.equal(stdout, "UnavailableError\n");
+});
+
+/** The next event cannot arrive, because the sockets of Node.js need the function too. */
+test("a faked nextTick does not keep a watch from ending", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const program = `
+    import { Client } from "chinwag";
+    const watch = new Client("${server.url}").subscribe("get");
+    await watch.next();
+    const { nextTick } = process;
+    process.nextTick = () => {};
+    const next = watch.next();
+    watch.close();
+    const { done } = await next;
+    process.nextTick = nextTick;
+    console.log(done);`;
+  void server.until(() => server.watches.length > 0).then(() => server.watches[0].write(EVENT));
+
+  const options = { cwd: import.meta.dirname, signal: context.signal };
+  const { stdout } = await promisify(execFile)("node", ["--input-type=module", "--eval", program], options);
+
+  assert.equal(stdout, "true\n");
+});
+
+test("a watch delivers an event that exceeds its buffer", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const watch = new Client(server.url).subscribe("get");
+  context.after(watch.close);
+  const event = { answer: "€".repeat(500_000), cursor: "cursor-0" };
+  const twice = `data: ${JSON.stringify(event)}\n\n`.repeat(2);
+  void server.until(() => server.watches.length > 0).then(() => server.watches[0].end(twice));
+
+  const first = await watch.next();
+  await new Client(server.url).put("key", "value");
+
+  assert.deepEqual([first.value, (await watch.next()).value], [event, event]);
 });

@@ -9,6 +9,8 @@ import { isSuccess, NotSentError, StaleConnectionError, } from "./transport.js";
 const IDLE_TIMEOUT_MS = 4_000;
 /** The most idle connections of this process to one server. pool.ts limits the busy ones. */
 const IDLE_CONNECTIONS_MAX = 128;
+/** A streamed response pauses while this much of its text is unread. */
+const UNREAD_LENGTH_MAX = 64 * 1024;
 /**
  * The connections to each origin. All clients share them, and idle connections do not keep the program
  * running, so a client needs no `close`.
@@ -66,7 +68,7 @@ export class NodeTransport {
                     return;
                 isOver = true;
                 void connection.client.destroy();
-                stream?.destroy(error);
+                stream?.fail(error);
                 reject(isSent ? error : new NotSentError(error));
             };
             const handler = {
@@ -79,19 +81,16 @@ export class NodeTransport {
                     response.headers = received;
                     if (!isStreamed || !isSuccess(status))
                         return;
-                    stream = textStream(controller);
+                    stream = new TextStream(controller);
                     resolve({ ...response, stream });
                 },
-                onResponseData(controller, chunk) {
-                    if (!stream)
-                        chunks.push(chunk);
-                    else if (!stream.push(chunk))
-                        controller.pause();
+                onResponseData(_, chunk) {
+                    (stream ?? chunks).push(chunk);
                 },
                 onResponseEnd: () => {
                     isOver = true;
                     this.#origin.giveBack(connection);
-                    stream?.push(null);
+                    stream?.end();
                     response.body = globalThis.Buffer.concat(chunks).toString();
                     resolve(response);
                 },
@@ -171,12 +170,54 @@ class Origin {
         return connection;
     }
 }
-/** Returns a stream for the text of a response, which resumes the response when the reader wants more. */
-function textStream(controller) {
-    const { Readable } = globalThis.process.getBuiltinModule("stream");
-    const stream = new Readable({ encoding: "utf8", read: () => controller.resume() });
-    // The reader gets the error from its loop. If it has not begun one, the error must not end the program.
-    return stream.on("error", () => { });
+/**
+ * The text of a response. A `Readable` would report its errors through `process.nextTick`, so if a test has
+ * faked that, neither a timeout nor `close` could end a watch.
+ */
+class TextStream {
+    #controller;
+    #decoder = new TextDecoder();
+    #unread = "";
+    #isEnded = false;
+    #error;
+    #wakeReader;
+    constructor(controller) {
+        this.#controller = controller;
+    }
+    push(chunk) {
+        this.#unread += this.#decoder.decode(chunk, { stream: true });
+        if (this.#unread.length >= UNREAD_LENGTH_MAX)
+            this.#controller.pause();
+        this.#wakeReader?.();
+    }
+    end() {
+        this.#isEnded = true;
+        this.#wakeReader?.();
+    }
+    fail(error) {
+        this.#error = error;
+        this.#wakeReader?.();
+    }
+    async *[Symbol.asyncIterator]() {
+        while (!this.#error) {
+            if (this.#unread) {
+                const text = this.#unread;
+                this.#unread = "";
+                if (!this.#isEnded)
+                    this.#controller.resume();
+                yield text;
+            }
+            else if (this.#isEnded) {
+                return;
+            }
+            else {
+                await new Promise((resolve) => {
+                    this.#wakeReader = resolve;
+                });
+            }
+        }
+        throw this.#error;
+    }
 }
 /** Returns an address such as `127.0.0.1:8080` or `[::1]:8080`, without a zone. */
 function formatAddress(ip = "", port = 0) {

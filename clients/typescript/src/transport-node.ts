@@ -4,7 +4,6 @@
 // no undici.
 
 import type { Socket } from "node:net";
-import type { Readable } from "node:stream";
 import type * as Undici from "undici";
 import { type Connect, connectToAny } from "./addresses.js";
 import { isImmediateFaked, type Scope } from "./time.js";
@@ -22,6 +21,9 @@ const IDLE_TIMEOUT_MS = 4_000;
 
 /** The most idle connections of this process to one server. pool.ts limits the busy ones. */
 const IDLE_CONNECTIONS_MAX = 128;
+
+/** A streamed response pauses while this much of its text is unread. */
+const UNREAD_LENGTH_MAX = 64 * 1024;
 
 /**
  * The connections to each origin. All clients share them, and idle connections do not keep the program
@@ -75,7 +77,7 @@ export class NodeTransport implements Transport {
     return new Promise((resolve, reject) => {
       const response: HttpResponse = { status: 0, headers: {}, body: "" };
       const chunks: Buffer[] = [];
-      let stream: Readable | undefined;
+      let stream: TextStream | undefined;
       let isSent = false;
       let isOver = false;
 
@@ -84,7 +86,7 @@ export class NodeTransport implements Transport {
 
         isOver = true;
         void connection.client.destroy();
-        stream?.destroy(error);
+        stream?.fail(error);
         reject(isSent ? error : new NotSentError(error));
       };
 
@@ -98,17 +100,16 @@ export class NodeTransport implements Transport {
           response.headers = received as HttpResponse["headers"];
           if (!isStreamed || !isSuccess(status)) return;
 
-          stream = textStream(controller);
+          stream = new TextStream(controller);
           resolve({ ...response, stream });
         },
-        onResponseData(controller, chunk) {
-          if (!stream) chunks.push(chunk);
-          else if (!stream.push(chunk)) controller.pause();
+        onResponseData(_, chunk) {
+          (stream ?? chunks).push(chunk);
         },
         onResponseEnd: () => {
           isOver = true;
           this.#origin.giveBack(connection);
-          stream?.push(null);
+          stream?.end();
           response.body = globalThis.Buffer.concat(chunks).toString();
           resolve(response);
         },
@@ -211,12 +212,55 @@ class Origin {
   }
 }
 
-/** Returns a stream for the text of a response, which resumes the response when the reader wants more. */
-function textStream(controller: Undici.Dispatcher.DispatchController): Readable {
-  const { Readable } = globalThis.process.getBuiltinModule("stream");
-  const stream = new Readable({ encoding: "utf8", read: () => controller.resume() });
-  // The reader gets the error from its loop. If it has not begun one, the error must not end the program.
-  return stream.on("error", () => {});
+/**
+ * The text of a response. A `Readable` would report its errors through `process.nextTick`, so if a test has
+ * faked that, neither a timeout nor `close` could end a watch.
+ */
+class TextStream implements AsyncIterable<string> {
+  readonly #controller: Undici.Dispatcher.DispatchController;
+  readonly #decoder = new TextDecoder();
+  #unread = "";
+  #isEnded = false;
+  #error: Error | undefined;
+  #wakeReader: (() => void) | undefined;
+
+  constructor(controller: Undici.Dispatcher.DispatchController) {
+    this.#controller = controller;
+  }
+
+  push(chunk: Buffer): void {
+    this.#unread += this.#decoder.decode(chunk, { stream: true });
+    if (this.#unread.length >= UNREAD_LENGTH_MAX) this.#controller.pause();
+    this.#wakeReader?.();
+  }
+
+  end(): void {
+    this.#isEnded = true;
+    this.#wakeReader?.();
+  }
+
+  fail(error: Error): void {
+    this.#error = error;
+    this.#wakeReader?.();
+  }
+
+  async *[Symbol.asyncIterator](): AsyncGenerator<string> {
+    while (!this.#error) {
+      if (this.#unread) {
+        const text = this.#unread;
+        this.#unread = "";
+        if (!this.#isEnded) this.#controller.resume();
+        yield text;
+      } else if (this.#isEnded) {
+        return;
+      } else {
+        await new Promise<void>((resolve) => {
+          this.#wakeReader = resolve;
+        });
+      }
+    }
+    throw this.#error;
+  }
 }
 
 /** Returns an address such as `127.0.0.1:8080` or `[::1]:8080`, without a zone. */
