@@ -93,6 +93,33 @@ fn replica_started_by_hand_stays_private_until_it_has_tokens() {
 }
 
 #[test]
+fn api_that_was_edited_by_hand_serves_all_accounts() {
+    if !may(OTHER, "requests of another account") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    assert!(start(directory.path(), &[]).0.terminate().success());
+    let port = free_addresses(1).unwrap()[0].port().to_string();
+    let config = directory.path().join("rm0.toml");
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, text.replace("[replica]\n", &format!("[replica]\napi = '{port}'\n")))
+        .unwrap();
+
+    let statuses_for_others = [&[][..], &["--watch"], &["--api", &port]].map(|options| {
+        let (cluster, started) = start(directory.path(), options);
+        let statuses = [("api", "GET /v1/kv"), ("http", "GET /state")].map(|(name, request)| {
+            let at = started["replicas"][0][name].as_str().unwrap();
+            wait_until(request, || status(OWNER, at, request) == "200");
+            status(OTHER, at, request)
+        });
+        assert!(cluster.terminate().success());
+        statuses
+    });
+
+    assert_eq!(statuses_for_others, [["200", "403"], ["200", "403"], ["403", "403"]]);
+}
+
+#[test]
 fn api_of_an_operator_serves_all_accounts() {
     if !may(OTHER, "requests of another account") {
         return;

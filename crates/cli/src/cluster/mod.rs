@@ -58,8 +58,10 @@ const KEY_FILE: &str = "keys.pem";
 /// The extension of the empty marker file that is placed beside the config file of a removed member.
 const LEFT_EXTENSION: &str = "left";
 
-/// The extension of the empty marker file beside the config file of each replica, with which `serve` gives no
-/// data to other accounts. An option would not reach a replica that the user starts again by hand.
+/// The extension of the marker file beside the config file of each replica, with which `serve` gives no data
+/// to other accounts. An option would not reach a replica that the user starts again by hand.
+///
+/// It contains the setting `api` that this command has chosen, if any. Another value is the operator's own.
 const PRIVATE_EXTENSION: &str = "own-account";
 
 /// How long to wait for the other members to say whether a member that has exited was removed.
@@ -149,7 +151,11 @@ pub fn run(args: &ClusterArgs) -> Result<(), CliError> {
     let reload = reload_flag()?;
     let configs = cluster_configs(args)?;
     for (_, path) in &configs {
-        make_private(path)?;
+        // A port on the command line is this command's choice, even if the user has written it into the file.
+        if args.api.flatten().is_some() || private_api(path)?.is_none() {
+            let api = read_config(path)?.replica.and_then(|replica| replica.api);
+            make_private(path, &api.filter(|api| could_be_chosen(api)).unwrap_or_default())?;
+        }
     }
 
     let io = CliError::failed;
@@ -346,19 +352,26 @@ fn has_left(config: &Path) -> bool {
     config.with_extension(LEFT_EXTENSION).exists()
 }
 
-/// Returns whether the replica with this config file belongs to `chinwag cluster`, and so serves only the
-/// account that runs it.
-pub fn is_private(config: &Path) -> bool {
-    config.with_extension(PRIVATE_EXTENSION).exists()
+/// Returns the setting `api` with which the replica with this config file serves only the account that runs
+/// it, or an empty text. Returns `None` if the replica does not belong to `chinwag cluster`.
+pub fn private_api(config: &Path) -> Result<Option<String>, CliError> {
+    let marker = config.with_extension(PRIVATE_EXTENSION);
+    match std::fs::read_to_string(&marker) {
+        Ok(api) => Ok(Some(api.trim().to_owned())),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(CliError::usage(format!("{}: {error}", marker.display()))),
+    }
 }
 
-fn make_private(config: &Path) -> Result<(), CliError> {
-    if is_private(config) {
-        return Ok(());
-    }
+/// Returns whether this command writes such values of `api`. Without a marker, nothing else tells them from
+/// those of an operator, and a doubt must not open the data.
+fn could_be_chosen(api: &str) -> bool {
+    api.strip_prefix("127.0.0.1:").unwrap_or(api).parse::<u16>().is_ok()
+}
 
+fn make_private(config: &Path, api: &str) -> Result<(), CliError> {
     let marker = config.with_extension(PRIVATE_EXTENSION);
-    replace_file(&marker, b"")
+    replace_file(&marker, api.as_bytes())
         .map_err(|error| CliError::usage(format!("{}: {error}", marker.display())))
 }
 
@@ -587,6 +600,9 @@ fn add_api(path: &Path, api: &str) -> Result<(), CliError> {
         return Ok(());
     }
 
+    // The marker comes first, so that a crash leaves no API open.
+    make_private(path, api)?;
+
     let io = |error: io::Error| CliError::usage(format!("{}: {error}", path.display()));
     let text = std::fs::read_to_string(path).map_err(io)?;
     let text = text.replacen("\n[replica]", &format!("\n[replica]\napi = \"{api}\""), 1);
@@ -600,7 +616,7 @@ fn check_api_port(path: &Path, wanted: u16) -> Result<(), CliError> {
         return Ok(());
     }
     Err(CliError::usage(format!(
-        "--api: {} exists already, and does not have the port {wanted}. Change `api` there",
+        "--api: {} exists already, and does not have the port {wanted}. Remove `api` there",
         path.display()
     )))
 }

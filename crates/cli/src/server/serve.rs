@@ -102,16 +102,6 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
         });
     }
 
-    let on_status: fn(&str) = |state| logs::notify_supervisor(&NotifyState::Status(state));
-    let options = ServerOptions {
-        stop,
-        reload,
-        on_status: Some(on_status),
-        peers: args.peers.clone(),
-        describe_value: if args.show_value { Some(live::value::describe) } else { None },
-        is_private: args.is_private(),
-    };
-
     let (source, config) = match &args.config {
         Some(path) => {
             // A missing file can still appear, for example when a volume is mounted. So do not report a usage
@@ -120,13 +110,30 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
                 .map_err(|error| CliError::failed(format!("{}: {error}", path.display())))?;
             (path.clone(), read_config(path)?)
         }
-        None => match args.config_without_file(&options.stop)? {
+        None => match args.config_without_file(&stop)? {
             Some(found) => found,
             None => return Ok(()),
         },
     };
     let config = args.override_config(config, &source)?;
     let service = services::select_for(&config, &source)?.table;
+
+    // A replica of `chinwag cluster` keeps its data from other accounts even if it is started by hand, except
+    // at an API that the operator has named.
+    let private_api = args.config.as_deref().map(cluster::private_api).transpose()?.flatten();
+    let api = config.replica.as_ref().and_then(|replica| replica.api.as_ref());
+
+    let on_status: fn(&str) = |state| logs::notify_supervisor(&NotifyState::Status(state));
+    let options = ServerOptions {
+        stop,
+        reload,
+        on_status: Some(on_status),
+        peers: args.peers.clone(),
+        describe_value: if args.show_value { Some(live::value::describe) } else { None },
+        is_state_private: args.show_value || private_api.is_some(),
+        is_api_private: args.api.is_none()
+            && private_api.is_some_and(|chosen| Some(&chosen) == api),
+    };
 
     match run_server(service, config, options) {
         Err(ServerError::Io(error)) if error.kind() == ErrorKind::Interrupted => Ok(()),
@@ -135,13 +142,6 @@ pub fn serve(args: &ReplicaArgs) -> Result<(), CliError> {
 }
 
 impl ReplicaArgs {
-    /// Returns whether the replica keeps its data from the other accounts of this machine. A replica of
-    /// `chinwag cluster` does so even if it is started by hand, unless --api names another API.
-    fn is_private(&self) -> bool {
-        let is_of_local_cluster = self.config.as_deref().is_some_and(cluster::is_private);
-        self.show_value || (is_of_local_cluster && self.api.is_none())
-    }
-
     /// Gets the settings for `--join` or `--follow` from the data directory or from the cluster.
     ///
     /// Also returns the option, which error messages show in place of a file name. Returns `None` if the

@@ -4,6 +4,7 @@
 use crate::{
     http::{Api, Listening, Settings, pages},
     quic::InProcess,
+    server::ServerOptions,
     telemetry::pages::Pages,
 };
 use chinwag_node::{
@@ -22,7 +23,7 @@ pub(super) struct HttpServers {
     service: &'static ServiceVTable,
     pages: Pages,
     replica: InProcess,
-    /// Whether other accounts of this machine get no data without a token.
+    /// Whether other accounts of this machine get no data from the API without a token.
     is_private: bool,
     /// The API, created on first use. Its port and all routers share this instance, with its sessions and
     /// limits.
@@ -38,11 +39,11 @@ impl HttpServers {
         replica: &ReplicaConfig,
         pages: Pages,
         in_process: InProcess,
-        is_private: bool,
+        options: &ServerOptions,
     ) -> io::Result<Self> {
         let mut monitoring_port = None;
         if let Some(at) = replica.http_address() {
-            let server = pages::serve_monitoring(pages.clone(), at, is_private)
+            let server = pages::serve_monitoring(pages.clone(), at, options.is_state_private)
                 .map_err(|error| setting_error(&format!("replica.http_listen: {at}"), &error))?;
             info!(
                 "the health pages are at http://{}/metrics, /healthz and /readyz",
@@ -55,7 +56,7 @@ impl HttpServers {
             service,
             pages,
             replica: in_process,
-            is_private,
+            is_private: options.is_api_private,
             api: None,
             _monitoring_port: monitoring_port,
             api_port: None,

@@ -93,9 +93,12 @@ pub struct ServerOptions {
     /// Adds the replica's value to the page `/state`.
     #[doc(hidden)]
     pub describe_value: Option<DescribeValue>,
-    /// Whether `/state`, and an API without tokens, serve only the account of this process, and `root`.
+    /// Whether `/state` serves only the account of this process, and `root`.
     #[doc(hidden)]
-    pub is_private: bool,
+    pub is_state_private: bool,
+    /// Whether an API without tokens serves only these accounts too.
+    #[doc(hidden)]
+    pub is_api_private: bool,
 }
 
 impl ErasedServer {
@@ -184,8 +187,7 @@ impl ErasedServer {
         let pages = Pages { metrics, health: Arc::clone(&health), clock };
         // The health pages answer while the replica recovers its data.
         #[cfg(feature = "http")]
-        let mut http =
-            HttpServers::start(service, replica, pages, transport.in_process(), start.is_private)?;
+        let mut http = HttpServers::start(service, replica, pages, transport.in_process(), &start)?;
         #[cfg(not(feature = "http"))]
         drop(pages);
 
