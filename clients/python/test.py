@@ -167,6 +167,32 @@ async def end_watches() -> None:
 
 asyncio.run(end_watches())
 
+
+async def resume_watch() -> None:
+    """A watch resumes with the tokens of its session, which a gateway needs to find their side of a cut."""
+    loop = asyncio.get_running_loop()
+    event = b'data: {"kind":"started","updates":[],"answer":0,"cursor":"seen-0"}\n\n'
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        watch = AsyncClient(f"http://127.0.0.1:{listener.getsockname()[1]}").subscribe({"get": "k"})
+
+        async def read_all() -> None:
+            async for _ in watch:
+                pass
+
+        task = asyncio.ensure_future(read_all())
+        request = b""
+        while b"since=" not in request:
+            with (await loop.sock_accept(listener))[0] as connection:
+                request = await loop.sock_recv(connection, 1 << 16)
+                await loop.sock_sendall(connection, b"HTTP/1.1 200 OK\r\n\r\n" + event)
+        task.cancel()
+
+    assert b"chinwag-session: seen\r\n" in request.lower(), request
+
+
+asyncio.run(resume_watch())
+
 # A faked clock ends no lease, stops no timeout, and leaves nothing behind.
 with socket.create_server(("127.0.0.1", 0)) as silent, client.lock("python/lock", ttl=600):
     silent_url = f"http://127.0.0.1:{silent.getsockname()[1]}"

@@ -535,6 +535,23 @@ test("a faked nextTick does not keep a watch from ending", LIMIT, async (context
   assert.equal(stdout, "true\n");
 });
 
+test("a watch resumes with the tokens of its session", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  const watch = client.subscribe("get");
+  context.after(watch.close);
+  const events = Array.fromAsync(watch);
+  await server.until(() => server.watches.length === 1);
+  await client.put("key", "value");
+
+  server.watches[0].end(EVENT);
+  await server.until(() => server.watches.length === 2);
+
+  assert.equal(server.watches[1].req.headers["chinwag-session"], "token,cursor");
+  watch.close();
+  await events;
+});
+
 test("a watch delivers an event that exceeds its buffer", LIMIT, async (context) => {
   const server = await FakeServer.start(context);
   const watch = new Client(server.url).subscribe("get");

@@ -109,9 +109,8 @@ class Follower:
         share = min(self._session.timeout / len(self._servers.all), _IDLE_TIMEOUT)
         attempt = Attempt(self.requests, server, share, self._failures.stall_timeout(server))
 
-        # When a watch resumes, its cursor already says what it has seen, so it sends no tokens.
-        sent = Tokens() if self.since else await attempt.tokens()
-        response = await attempt.send(request, sent)
+        # A watch that resumes needs the tokens too, because a gateway must find their side of a cut.
+        response = await attempt.send(request, await attempt.tokens())
         if not response.stream:
             raise attempt.error_in(response)
 

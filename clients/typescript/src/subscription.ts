@@ -223,8 +223,8 @@ class Subscription<M extends Message> {
       await attempt.reserveConnection(this.#purpose);
       const stopMonitoring = cluster.closeOnSilence(server, this.#failures.stallTimeoutMs(server), scope);
 
-      // When a watch resumes, its cursor already says what it has seen, so it sends no tokens.
-      const tokens = since ? [] : await this.#session.tokensFor(attempt);
+      // A watch that resumes needs the tokens too, because a gateway must find their side of a cut.
+      const tokens = await this.#session.tokensFor(attempt);
       const parameters = new URLSearchParams(since ? { ...this.#selection, since } : this.#selection);
       const { response } = await attempt.get(`/v1/watch?${parameters}`, tokens, { isStreamed: true });
 
