@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
     fs,
-    io::{Read, Write},
+    io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
     path::PathBuf,
     process::{Command, Output, Stdio},
@@ -203,6 +203,60 @@ fn live_page_shows_the_beginning_of_each_value() {
     cluster.until("only one side has the value", |all| {
         state(all, 1)["value_text"] == expected && state(all, 2)["value_text"] == ""
     });
+}
+
+/// Reads or writes a key through an API, and returns the session token of the response.
+fn use_key(api: &str, key: &str, value: Option<&str>, token: &str) -> String {
+    let url = format!("{api}/kv/{key}");
+    let response = match value {
+        Some(value) => ureq::put(url).header("Chinwag-Session", token).send(value),
+        None => ureq::get(url).header("Chinwag-Session", token).call(),
+    };
+    response.unwrap().headers()["Chinwag-Session"].to_str().unwrap().to_owned()
+}
+
+/// Opens a watch, and returns the cursors of its events.
+fn cursors(url: String, token: &str) -> impl Iterator<Item = String> + use<> {
+    let request = ureq::get(url).header("Chinwag-Session", token);
+    let response = request.config().timeout_global(Some(TIMEOUT)).build().call().unwrap();
+    let lines = BufReader::new(response.into_body().into_reader()).lines();
+    lines.filter_map(|line| Some(line.unwrap().strip_prefix("id: ")?.to_owned()))
+}
+
+/// The watch can begin at any replica, so each one has a client that the watch may belong to.
+#[test]
+fn gateway_resumes_a_watch_on_the_side_of_its_client() {
+    let cluster = Watched::start();
+    let at = net::free_addresses(1).unwrap()[0].to_string();
+    let mut command = chinwag();
+    command.args(["gateway", "--listen", &at, "--config"]).arg(cluster.file("cluster.toml"));
+    let _gateway = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
+    wait_until("the gateway listens", || TcpStream::connect(&at).is_ok());
+    let gateway = format!("http://{at}/v1");
+    let apis = [0, 1, 2].map(|id| cluster.started["replicas"][id]["api"].as_str().unwrap());
+    let first = use_key(&gateway, "flag", Some("old"), "");
+    for api in apis {
+        use_key(api, "flag", None, &first);
+    }
+    let mut watch = cursors(format!("{gateway}/watch?key=flag"), &first);
+    let started = watch.next().unwrap();
+
+    for member in ["rm0", "rm1"] {
+        text(&cluster.change(&["cut", member]));
+    }
+    let tokens =
+        apis.map(|api| use_key(&gateway, "own", None, &use_key(api, "own", Some("1"), &first)));
+    for api in apis {
+        use_key(api, "flag", Some("new"), &first);
+    }
+
+    assert_eq!(watch.next(), None);
+    for token in tokens {
+        let cursor =
+            cursors(format!("{gateway}/watch?key=flag&since={started}"), &token).next().unwrap();
+        let (seen, _) = cursor.split_once('-').unwrap();
+        use_key(&gateway, "flag", None, &format!("{token},{seen}"));
+    }
 }
 
 #[test]

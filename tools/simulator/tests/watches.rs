@@ -3,11 +3,13 @@
 //! The session depends on each notification. If it got updates from both sides of a partition in this way, no
 //! replica could serve it.
 
-use crate::support::session::{own_session, receive};
+use crate::support::session::{own_session, receive, run, send};
 use chinwag_harness::blocking::{SharedCluster, Socket, first_update};
 use chinwag_node::{
     client::{
-        ClientError, Operation, OperationId, REQUEST_TIMEOUT, Route, Session, pool::SharedKnowledge,
+        CausalContext, ClientError, ClientSetup, Operation, OperationId, Output, REQUEST_TIMEOUT,
+        Route, Session,
+        pool::{CursorCheck, CursorGuard, SharedKnowledge},
     },
     protocol::{ErasedOp, ErasedQuery},
     transport::{Clock, Transport},
@@ -41,6 +43,8 @@ struct Program<S: Service> {
     polled: u16,
     /// The number of updates that other clients have sent.
     foreign_updates: u64,
+    /// The session that sends the posted updates, once there are any.
+    sender: Option<(Session, Socket<S>)>,
 }
 
 impl<S: Service> Program<S> {
@@ -68,6 +72,7 @@ impl<S: Service> Program<S> {
             watch_errors: Vec::new(),
             polled: 0,
             foreign_updates: 0,
+            sender: None,
         };
         program.pass(100 * MS);
         assert_eq!(program.take_notifications(), [NotificationKind::Started]);
@@ -95,6 +100,37 @@ impl<S: Service> Program<S> {
 
     fn begin(&mut self, operation: Operation) {
         self.calls.insert(self.session.submit(self.cluster.now(), operation).unwrap());
+    }
+
+    fn post(&mut self, op: S::Op) {
+        let context = self.session.delegate().unwrap();
+        self.send_posted(context, op);
+    }
+
+    /// Sends an update that was posted in this context, as the runtime's background task does.
+    fn send_posted(&mut self, context: CausalContext, op: S::Op) {
+        let (mut sender, mut socket) = self.sender.take().unwrap_or_else(|| {
+            let (own, socket) = own_session(&self.cluster);
+            let setup = ClientSetup { begins_at_nearest: true, ..own.setup().sequential() };
+            (Session::new(setup, own.seen().clone()), socket)
+        });
+
+        let began = self.cluster.now();
+        sender.send_for(&context);
+        sender.submit(began, Operation::Persistent(ErasedOp::new::<S>(op))).unwrap();
+        while sender.poll_completion().map(|ended| ended.result.unwrap()).is_none() {
+            assert!(self.cluster.now() < began + 2 * SECOND, "stalled at {:?}", sender.seen());
+            send(&mut sender, &mut socket);
+            receive(&self.cluster, &mut sender, &mut socket);
+            self.step();
+        }
+        self.sender = Some((sender, socket));
+    }
+
+    /// Makes the session depend on its posted updates, as each call of the runtime's client does.
+    fn flush(&mut self) {
+        let (sender, _) = self.sender.as_mut().unwrap();
+        self.session.adopt(&sender.delegate().unwrap());
     }
 
     /// Lets another client send an update to this member.
@@ -141,12 +177,14 @@ impl<S: Service> Program<S> {
     }
 }
 
+fn put(key: &str) -> StoreOp {
+    StoreOp::Put { key: key.into(), value: "on".into() }
+}
+
 /// The client begins to write before rm0 has noticed the cut, when it has lost its quorum, and when it
 /// reports its isolation. Other clients then change the watched key on both sides.
 #[test]
 fn client_watches_and_writes_through_a_cut() {
-    let put = |key: &str| StoreOp::Put { key: key.into(), value: "on".into() };
-
     for first_write_ms in [0, 3_500, 5_600u32] {
         println!("the first write comes {first_write_ms} ms after the cut");
         let mut program = Program::<Store>::near_rm0(StoreQuery::Get("flag".into()));
@@ -256,17 +294,161 @@ fn cancelled_wait_leaves_no_timer_and_sends_no_poll() {
     }
 }
 
+/// By itself, the sender would choose the nearest replica.
 #[test]
-fn watch_of_a_gateway_uses_the_replica_of_its_requests() {
-    let mut requests = Program::<Counter>::near_rm0(());
-    requests.session.set_route(Route::Only(ReplicaId(2)));
-    requests.write_and_read(1);
-    let mut watch = Program::<Counter>::watching(&requests.cluster, ());
-    let mut knowledge = SharedKnowledge::default();
+fn posted_update_goes_to_the_watched_replica() {
+    let mut program = Program::<Store>::near_rm0(StoreQuery::Get("flag".into()));
+    program.session.prefer(ReplicaId(1));
+    program.pass(3 * SECOND);
+    program.cluster.isolate(&[0]);
+    let posted = program.session.delegate().unwrap();
+    program.change_at(1, put("flag"));
+    program.pass(SECOND);
 
-    knowledge.note_replica(&requests.session);
-    knowledge.suggest_replica(&mut watch.session);
-    watch.pass(2 * SECOND);
+    program.send_posted(posted, put("own"));
+    program.flush();
 
-    assert_eq!(watch.polled, 2);
+    assert_eq!(program.session.seen().get(ReplicaId(0)), 0);
+    program.write_and_read(put("own"));
+}
+
+/// By itself, the sender would leave the isolated replica, because the update does not depend on it.
+#[test]
+fn watch_and_pending_post_stay_at_an_isolated_replica() {
+    for (changed_at, pending_ms) in [(0, 3_500u32), (0, 8_000), (1, 8_000)] {
+        let mut program = Program::<Store>::near_rm0(StoreQuery::Get("flag".into()));
+        program.cluster.isolate(&[0]);
+        let posted = program.session.delegate().unwrap();
+        program.change_at(changed_at, put("flag"));
+        program.pass(pending_ms * MS);
+
+        program.send_posted(posted, put("own"));
+        program.pass(3 * SECOND);
+        program.flush();
+
+        assert_eq!(program.session.seen().get(ReplicaId(1)), 0, "rm{changed_at}, {pending_ms} ms");
+        program.write_and_read(put("own"));
+    }
+}
+
+#[test]
+fn posts_leave_an_isolated_replica_with_the_watch() {
+    let mut program = Program::<Counter>::near_rm0(());
+    program.post(1);
+    program.pass(SECOND);
+    program.cluster.isolate(&[0]);
+    program.change_at(1, 1);
+    program.pass(8 * SECOND);
+
+    program.post(1);
+    program.flush();
+
+    assert!(program.notifications.contains(&NotificationKind::Connected));
+    assert_eq!(program.session.seen().get(ReplicaId(0)), 1);
+}
+
+/// The session has not adopted the acknowledgement, because it has made no call since.
+#[test]
+fn watch_stays_with_an_acknowledged_post() {
+    let mut program = Program::<Counter>::near_rm0(());
+    program.cluster.isolate(&[0]);
+    program.change_at(1, 1);
+    let posted = program.session.delegate().unwrap();
+    program.pass(8 * SECOND);
+
+    // The update passes before the watch can learn of it.
+    let (mut sender, mut socket) = own_session(&program.cluster);
+    sender.send_for(&posted);
+    run(
+        &program.cluster,
+        &mut sender,
+        &mut socket,
+        Operation::Persistent(ErasedOp::new::<Counter>(1)),
+    )
+    .unwrap();
+    drop(posted);
+    program.session.handle_timeout(program.cluster.now());
+    program.step();
+
+    assert_eq!(program.polled, 0);
+}
+
+/// A gateway whose watch is at rm0, and which has served an update at rm1.
+struct Gateway {
+    watch: Program<Counter>,
+    guard: CursorGuard,
+    knowledge: SharedKnowledge,
+}
+
+impl Gateway {
+    /// Isolates these members before the update.
+    fn start(isolated: &[u16]) -> Self {
+        let mut watch = Program::<Counter>::near_rm0(());
+        watch.session.set_route(Route::Only(ReplicaId(0)));
+        let guard = CursorGuard::new(watch.cluster.now(), &watch.session);
+        watch.pass(3 * SECOND);
+        watch.cluster.isolate(isolated);
+
+        let (mut request, mut socket) = own_session(&watch.cluster);
+        request.set_route(Route::Only(ReplicaId(1)));
+        let update = Operation::Update(ErasedOp::new::<Counter>(1));
+        run(&watch.cluster, &mut request, &mut socket, update).unwrap();
+        let mut knowledge = SharedKnowledge::default();
+        knowledge.note_token(&request);
+
+        Self { watch, guard, knowledge }
+    }
+
+    /// Changes the value at rm0, and returns the first step for the cursor of that change.
+    fn change(&mut self) -> CursorCheck {
+        let before = self.watch.session.seen().get(ReplicaId(0));
+        self.watch.change_at(0, 1);
+        while self.watch.session.seen().get(ReplicaId(0)) == before {
+            self.watch.step();
+        }
+        self.guard.check(self.watch.cluster.now(), &self.knowledge, &self.watch.session)
+    }
+
+    /// Changes the value at rm0, and returns the final verdict on the cursor of that change.
+    fn change_and_decide(&mut self) -> CursorCheck {
+        let mut check = self.change();
+        let cluster = &self.watch.cluster;
+        let (mut session, mut socket) = own_session(cluster);
+        while let CursorCheck::Ask(replicas) = check {
+            let round = Operation::Status { replicas, wait: SECOND };
+            let Ok(Output::Statuses(statuses)) = run(cluster, &mut session, &mut socket, round)
+            else {
+                panic!("a round of status requests ends with the statuses")
+            };
+            check = self.guard.on_statuses(cluster.now(), &statuses);
+        }
+        check
+    }
+}
+
+#[test]
+fn gateway_ends_a_watch_only_in_a_partition() {
+    let verdicts =
+        [&[][..], &[2], &[0]].map(|isolated| Gateway::start(isolated).change_and_decide());
+
+    assert_eq!(verdicts, [CursorCheck::Send, CursorCheck::Send, CursorCheck::End]);
+}
+
+#[test]
+fn gateway_keeps_a_watch_that_is_tied_to_its_side() {
+    let mut gateway = Gateway::start(&[0]);
+    gateway.change();
+    gateway.guard = CursorGuard::new(Duration::ZERO, &gateway.watch.session);
+
+    assert_eq!(gateway.change_and_decide(), CursorCheck::Send);
+}
+
+#[test]
+fn gateway_waits_only_once_for_a_dead_replica() {
+    let mut gateway = Gateway::start(&[1]);
+    gateway.watch.cluster.cut_off(1);
+
+    let verdicts = [gateway.change_and_decide(), gateway.change()];
+
+    assert_eq!(verdicts, [CursorCheck::Send, CursorCheck::Send]);
 }

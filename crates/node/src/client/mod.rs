@@ -15,6 +15,7 @@
 //! | `replicas.rs` | measures response times, collects statuses, and selects the replica for a request |
 //! | `dependencies.rs` | finds out whether any reachable replica can get the session's dependencies |
 //! | `subscription.rs` | long-polls a replica for notifications |
+//! | `delegation.rs` | tracks the updates that another session of the process sends for this one |
 //! | `timeline_guard.rs` | keeps the session from following a replica that was restored by mistake |
 //! | `token_verifier.rs` | checks that tokens come from this cluster, and that their updates are not lost |
 //! | `clock.rs` | provides the wall-clock time that updates carry |
@@ -43,6 +44,7 @@
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
 
 mod clock;
+mod delegation;
 mod dependencies;
 mod directory;
 mod error;
@@ -72,6 +74,7 @@ pub(crate) use token_verifier::may_have_gap_between;
 
 use self::{
     clock::SessionClock,
+    delegation::SenderReport,
     dependencies::{Availability, DependencyCheck},
     directory::{Contact, ReplicaDirectory, SenderInfo},
     lease::HeldLease,
@@ -154,6 +157,8 @@ pub struct Session {
     requests: Requests,
     replicas: Replicas,
     subscription: Subscription,
+    /// `Some` if this session sends the updates of another one, and so reports to it.
+    report: Option<SenderReport>,
     verifier: TokenVerifier,
     guard: TimelineGuard,
     clock: SessionClock,
@@ -188,6 +193,7 @@ impl Session {
             requests: Requests::new(&setup, seen),
             replicas: Replicas::new(&setup),
             subscription: Subscription::default(),
+            report: None,
             verifier: TokenVerifier::default(),
             guard: TimelineGuard::default(),
             clock: SessionClock::default(),
@@ -534,18 +540,43 @@ impl Session {
 
 /// Cooperation between the sessions of one process, which trust each other and so need no tokens.
 impl Session {
-    /// Returns the context in which another session can send the next request of this one. `None` while a
-    /// token is unverified, because the other session would accept the context without verifying it.
+    /// Returns the context in which another session can send the next update of this one, with
+    /// [`Session::send_for`]. The update counts as pending until the context is dropped.
+    ///
+    /// `None` while a token is unverified, because the other session would accept the context without
+    /// verifying it.
     pub fn delegate(&mut self) -> Option<CausalContext> {
         if !self.verifier.is_verified() {
             return None;
         }
 
-        let context = self.requests.context(&self.replicas, &self.verifier);
-        // The first choice was meant for the next request, so it passes to the other session.
-        self.replicas.set_first_choice(None);
-        self.subscription.on_delegated();
+        let mut context = self.requests.context(&self.replicas, &self.verifier);
+        context.delegation = Some(self.subscription.delegation());
+        if self.subscription.is_active() {
+            // The other session prefers this replica, which unlike a first choice ends with its failure.
+            context.replica = None;
+            context.watched =
+                self.replicas.last_used().and_then(|last| self.replicas.address(last));
+        } else {
+            // The first choice was meant for the next request, so it passes to the other session.
+            self.replicas.set_first_choice(None);
+        }
         Some(context)
+    }
+
+    /// Prepares for an update that another session has delegated with this context. If that session has a
+    /// subscription, the update goes to its replica, so that a partition does not come between the two.
+    pub fn send_for(&mut self, context: &CausalContext) {
+        self.adopt(context);
+        self.report = context.delegation.as_ref().map(|delegation| delegation.report());
+
+        if let Some(address) = context.watched
+            && let Some(watched) = self.replicas.directory().contact_at(address)
+            && !self.replicas.is_watched(watched)
+        {
+            self.replicas.prefer_watched(watched);
+            self.requests.forget_replica();
+        }
     }
 
     /// Adds the updates that another session of this process has seen to the dependencies, without a round
@@ -758,6 +789,11 @@ impl Session {
         self.requests.forget_replica();
     }
 
+    /// Undoes [`Session::prefer`].
+    pub fn end_preference(&mut self) {
+        self.replicas.end_preference();
+    }
+
     /// Sets the total time after which the session gives up each later operation, and turns
     /// [`ClientSetup::allows_for_distance`] off. A subscription gives up only when a poll times out, and so
     /// takes a little longer.
@@ -780,6 +816,11 @@ impl Session {
     /// Returns the members and the configured read replicas, as far as the replies so far have shown them.
     pub fn known_replicas(&self) -> Vec<KnownReplica> {
         self.replicas.directory().list()
+    }
+
+    /// Returns the replica from which the session has got its latest updates, or to which it has just moved.
+    pub fn last_replica(&self) -> Option<ReplicaId> {
+        self.replicas.directory().id_of(self.replicas.last_used()?)
     }
 
     /// Returns the replicas to which the session may send a query, the fastest first.
@@ -1155,6 +1196,10 @@ impl Session {
             self.send(self.setup.codec, request.to, &request.packet);
         }
 
+        if let Some(report) = &self.report {
+            report.update(&self.replicas, &self.requests);
+        }
+
         self.requests.end_keyed();
         self.requests.assert_invariants();
     }
@@ -1237,6 +1282,7 @@ impl Session {
     fn forget_dependencies(&mut self) {
         self.replicas.set_first_choice(None);
         self.dependency_check = None;
+        self.subscription.forget_delegation();
         self.verifier.restart();
     }
 

@@ -2,7 +2,7 @@
 //!
 //! The [parent module](super) defines *dependencies*, *token*, *period* and *catching up*.
 
-use super::{directory::KnownConfiguration, token_verifier::Issuer};
+use super::{delegation::Delegation, directory::KnownConfiguration, token_verifier::Issuer};
 use crate::{
     client::{ClientError, Scope},
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery},
@@ -162,6 +162,10 @@ pub struct CausalContext {
     pub(super) period: Period,
     /// The members' time when the context was created, in milliseconds since 1970, if the session knew it.
     pub(super) time_ms: Option<u64>,
+    /// The address of the replica that the session has used last, if it has a subscription.
+    pub(super) watched: Option<SocketAddr>,
+    /// `Some` if the context belongs to a delegated update, which is pending until the context is dropped.
+    pub(super) delegation: Option<Delegation>,
 }
 
 /// The parameters of an update that reuses the session token from its client's last response.

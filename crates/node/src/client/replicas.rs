@@ -80,6 +80,8 @@ pub(super) struct Replicas {
     current: Option<Contact>,
     /// A replica that counts as the fastest while it answers.
     preferred: Option<Contact>,
+    /// Whether `preferred` serves the subscription of the session whose updates this one sends.
+    is_preferred_watched: bool,
     /// The replica that a catch-up has selected, because it has applied the session's dependencies. The next
     /// [`Replicas::select`] uses it up, even if that is for another request or for a retry.
     first_choice: Option<Contact>,
@@ -160,6 +162,7 @@ impl Replicas {
             rotation: setup.client.0,
             current: None,
             preferred: None,
+            is_preferred_watched: false,
             first_choice: None,
             is_searching: setup.begins_at_nearest,
             needs_lookup: false,
@@ -386,6 +389,23 @@ impl Replicas {
     /// Makes a replica count as the fastest while it answers. An unknown id ends the preference.
     pub fn prefer(&mut self, replica: ReplicaId) {
         self.preferred = self.directory.contact_of(replica);
+        self.is_preferred_watched = false;
+    }
+
+    /// Lets the response times alone decide again.
+    pub fn end_preference(&mut self) {
+        self.preferred = None;
+    }
+
+    /// Prefers the replica at which another session is subscribed, because this one sends its updates.
+    pub fn prefer_watched(&mut self, replica: Contact) {
+        self.preferred = Some(replica);
+        self.is_preferred_watched = true;
+    }
+
+    /// Returns whether this is the replica of the last [`Replicas::prefer_watched`].
+    pub fn is_watched(&self, replica: Contact) -> bool {
+        self.is_preferred_watched && self.preferred == Some(replica)
     }
 
     /// Returns the replica that gets the next request, because it has applied all its dependencies.
@@ -649,7 +669,7 @@ impl Replicas {
 
         // Exceed the better member's cost, which can still include a penalty from an earlier failure.
         self.stats[isolated.index()].penalty = self.cost(better) + PENALTY_MIN;
-        // The first choice also reaches the sender of posted updates, which has penalties of its own.
+        // As the replica last used, it also gets the posted updates, whose sender has penalties of its own.
         self.first_choice = Some(better);
         true
     }

@@ -22,7 +22,7 @@
 //! The session depends on each cursor. If its requests use one side of a partition and its polls the other,
 //! it is *split*: no replica has all of its dependencies. So the subscription *follows* the session, which
 //! means that it discards a reply that could split it, and polls the replica of the requests instead. And it
-//! leaves an isolated replica only together with the session.
+//! leaves an isolated replica only together with the session. Delegated updates count as its requests.
 //!
 //! # Terms
 //!
@@ -37,7 +37,7 @@
 use crate::{
     client::{
         ClientError, Completion, Contact, OperationId, Output, Replicas, Requests, Route,
-        SessionParts,
+        SessionParts, delegation::Delegation,
     },
     wire::{
         Claim, Codec, CursorProof, Explanation, Header, Notification, NotificationKind,
@@ -81,6 +81,8 @@ pub(super) struct Subscription {
     last_poll_number: u64,
     /// Whether the session was lost and started over, and no operation has reported this yet.
     is_session_lost: bool,
+    /// `None` until the session has delegated an update. It outlives a subscription, as the updates do.
+    delegation: Option<Delegation>,
 }
 
 /// A poll for the session to send.
@@ -114,9 +116,6 @@ struct PollState {
     is_isolated: bool,
     /// The isolated replica of the last notification, while the session looks for a chance to leave it.
     leaving: Option<Contact>,
-    /// Whether another session has sent a request for this one since the last notification. Only a later
-    /// cursor is sure to cover that request.
-    has_delegated: bool,
     /// The number of replies that were discarded since the last notification, to follow the session.
     follows: u32,
     /// The replicas that have not served the current poll in time, apart from those that were down.
@@ -201,7 +200,6 @@ impl Subscription {
             reported_updates,
             is_isolated: false,
             leaving: None,
-            has_delegated: false,
             follows: 0,
             unhelpful: BTreeSet::new(),
         });
@@ -338,12 +336,15 @@ impl Subscription {
         }
     }
 
-    /// Notes that another session sends a request for this one, which may tie both to their replica.
-    pub fn on_delegated(&mut self) {
-        if let Some(state) = &mut self.state {
-            state.has_delegated = true;
-            state.leaving = None;
-        }
+    /// Returns the handle for an update that another session sends for this one, which may tie both to their
+    /// replica.
+    pub fn delegation(&mut self) -> Delegation {
+        self.delegation.get_or_insert_default().clone()
+    }
+
+    /// Ignores the updates that were delegated so far, because they belong to an earlier session.
+    pub fn forget_delegation(&mut self) {
+        self.delegation = None;
     }
 
     /// Makes the poll due if its replica has left, or if it had none.
@@ -396,6 +397,7 @@ impl Subscription {
             return Err(ClientError::SessionLost { may_take_effect: false });
         }
         let Some(state) = &mut self.state else { return Ok(Step::EndWaits) };
+        let delegation = self.delegation.as_ref();
 
         // Continue only when the caller has taken all notifications, so that they cannot pile up.
         if !self.notifications.is_empty() {
@@ -409,7 +411,9 @@ impl Subscription {
             && let Some(reply) = state.reply.take()
             && let Some(served) = state.read_reply(cx, reply)?
         {
-            if let Some(replica) = state.replica_to_follow(cx.replicas, requests, &served) {
+            if let Some(replica) =
+                state.replica_to_follow(cx.replicas, requests, delegation, &served)
+            {
                 let peer = cx.replicas.address(replica);
                 debug!(id = %state.poll.id, ?peer, "a poll follows its session");
                 state.follows += 1;
@@ -437,7 +441,7 @@ impl Subscription {
             }
         }
 
-        state.try_to_leave(cx.replicas, requests);
+        state.try_to_leave(cx.replicas, requests, delegation);
         state.keep_polling(cx)
     }
 }
@@ -506,10 +510,12 @@ impl PollState {
         &self,
         replicas: &Replicas,
         requests: &Requests,
+        delegation: Option<&Delegation>,
         served: &Served,
     ) -> Option<Contact> {
         let Served { sender, is_isolated, ref resume_point, .. } = *served;
-        let seen = requests.seen();
+        let is_idle = requests.count() == 0 && !delegation.is_some_and(Delegation::is_pending);
+        let seen = &all_seen(requests, delegation);
         let has_session = resume_point.ts.covers(seen);
         let others = || {
             let all = replicas.directory().in_use();
@@ -527,20 +533,22 @@ impl PollState {
             }
         }
 
-        let dispatcher = requests.dispatcher();
-        if self.follows >= FOLLOWS_MAX || dispatcher.awaits_reply_from(sender) {
+        let tied = delegation.map_or_default(|it| it.tied_replicas(replicas, &resume_point.ts));
+        let is_awaited =
+            |replica| requests.dispatcher().awaits_reply_from(replica) || tied.contains(&replica);
+        if self.follows >= FOLLOWS_MAX || is_awaited(sender) {
             return None;
         }
 
         // A penalised replica may be dead or hung, and is left in any case.
         let responsive = || others().filter(|replica| !replicas.is_penalised(*replica));
-        if let Some(awaited) = responsive().find(|replica| dispatcher.awaits_reply_from(*replica)) {
+        if let Some(awaited) = responsive().find(|replica| is_awaited(*replica)) {
             return Some(awaited);
         }
 
         // The session can move to a sender that has all its updates, unless a call is just selecting its
         // replica. An isolated sender would cut it off from the quorum.
-        if has_session && requests.count() == 0 && !is_isolated {
+        if has_session && is_idle && !is_isolated {
             return None;
         }
         responsive().find(|replica| replicas.last_used() == Some(*replica))
@@ -548,13 +556,20 @@ impl PollState {
 
     /// Moves the session and its poll away from an isolated replica, if another member can serve both. Such a
     /// replica keeps answering, so no timeout would ever do that.
-    fn try_to_leave(&mut self, replicas: &mut Replicas, requests: &Requests) {
+    fn try_to_leave(
+        &mut self,
+        replicas: &mut Replicas,
+        requests: &Requests,
+        delegation: Option<&Delegation>,
+    ) {
         // The reply to a call in progress may have updates that only the isolated replica has.
-        let is_idle = requests.count() == 0 && requests.dispatcher().is_empty();
+        let is_idle = requests.count() == 0
+            && requests.dispatcher().is_empty()
+            && !delegation.is_some_and(Delegation::is_pending);
         if let Some(isolated) = self.leaving
             && is_idle
             && replicas.route() == Route::Fastest
-            && replicas.leave_isolated(isolated, requests.seen())
+            && replicas.leave_isolated(isolated, &all_seen(requests, delegation))
         {
             self.leaving = None;
             self.attempt = None;
@@ -589,8 +604,7 @@ impl PollState {
         self.unhelpful.clear();
 
         self.leaving = None;
-        let has_delegated = mem::take(&mut self.has_delegated);
-        if is_isolated && !has_delegated && replicas.route() == Route::Fastest {
+        if is_isolated && replicas.route() == Route::Fastest {
             self.leaving = Some(sender);
             replicas.request_all_statuses();
         }
@@ -784,6 +798,15 @@ impl Attempt {
         }
         true
     }
+}
+
+/// Returns the updates that the session has seen itself, or through the sender of its delegated updates.
+fn all_seen(requests: &Requests, delegation: Option<&Delegation>) -> Timestamp {
+    let mut seen = requests.seen().clone();
+    if let Some(delegation) = delegation {
+        delegation.add_seen_to(&mut seen);
+    }
+    seen
 }
 
 /// Selects the replica for the next attempt.

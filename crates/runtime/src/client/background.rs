@@ -89,7 +89,7 @@ struct State {
 
 /// The updates that the task's session has seen.
 enum Acknowledged {
-    Verified(CausalContext),
+    Verified(Box<CausalContext>),
     /// After the removal of a member, a reply can leave the session with timestamps that it has yet to check
     /// for lost updates. Only a token keeps them apart.
     Unverified(SessionToken),
@@ -290,7 +290,7 @@ impl Shared {
 
     /// Retries the first update of the queue until it is stored or permanently refused.
     async fn send(&self, Posted { id, op, time_ms, context }: Posted) {
-        self.driver.lock().connection.session.adopt(&context);
+        self.driver.lock().connection.session.send_for(&context);
         let result = self.driver.execute(Operation::Persistent(op), Some(time_ms)).await;
         if matches!(result, Err(ClientError::SessionLost { .. })) {
             return self.on_session_lost();
@@ -303,7 +303,7 @@ impl Shared {
             Ok(_) => {
                 let session = &mut self.driver.lock().connection.session;
                 state.acknowledged = Some(match session.delegate() {
-                    Some(context) => Acknowledged::Verified(context),
+                    Some(context) => Acknowledged::Verified(Box::new(context)),
                     None => Acknowledged::Unverified(session.token()),
                 });
             }

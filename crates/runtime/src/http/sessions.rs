@@ -20,6 +20,7 @@ use crate::{
         problem::Problem,
         quota::{Permit, Quota},
         unreachable::UnreachableTokens,
+        watch::gateway::Home,
     },
     quic::{IN_PROCESS, InProcess},
     telemetry::ApiMetrics,
@@ -32,7 +33,7 @@ use chinwag_node::{
     },
     config::Config,
     protocol::{ErasedAnswer, ServiceVTable},
-    wire::VALUE_BYTES_DEFAULT,
+    wire::{SessionToken, VALUE_BYTES_DEFAULT},
 };
 use chinwag_proto::{
     Refusal,
@@ -43,7 +44,7 @@ use std::{
     ops::Deref,
     panic::resume_unwind,
     sync::{
-        Arc, Mutex, MutexGuard,
+        Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
     thread,
@@ -92,6 +93,8 @@ pub struct Sessions {
     issued_cookies: IssuedCookies,
     pool: Mutex<Pool<PooledConnection>>,
     knowledge: Mutex<SharedKnowledge>,
+    /// The replica that all sessions of a gateway prefer. It exists only while a watch is open.
+    home: Mutex<Weak<Home>>,
     /// The member in this process, if there is one. The sessions then talk to no other replica.
     member: Option<ReplicaId>,
     /// Whether the replica in this process has ended. A mounted router can outlive it.
@@ -177,6 +180,7 @@ impl Sessions {
         Self {
             pool: Mutex::new(Pool::new(config.membership().zero())),
             knowledge: Mutex::default(),
+            home: Mutex::default(),
             issued_cookies: IssuedCookies::new(member),
             member,
             is_closed: AtomicBool::new(false),
@@ -367,6 +371,7 @@ impl Sessions {
         };
 
         self.exchange_configuration(&connection);
+        self.prefer_home(&connection);
         let stranded = lock(&self.stranded).clone();
         connection.with_session(|session| session.set_stranded_updates(stranded.clone()));
 
@@ -409,17 +414,22 @@ impl Sessions {
         }
 
         self.exchange_configuration(&client);
-        let knowledge = lock(&self.knowledge);
+        let knowledge = self.knowledge();
         client.with_session(|session| knowledge.suggest_timeline(session));
         Ok(client)
     }
 
-    /// Opens the session of a gateway's watch, which begins at the replica that serves the requests.
-    pub async fn connect_for_watch(&self) -> Result<AsyncConnection, ConnectError> {
-        let client = self.connect().await?;
-        let knowledge = lock(&self.knowledge);
-        client.with_session(|session| knowledge.suggest_replica(session));
-        Ok(client)
+    /// Returns what the sessions have learnt. Lock it before any session.
+    pub fn knowledge(&self) -> MutexGuard<'_, SharedKnowledge> {
+        lock(&self.knowledge)
+    }
+
+    /// Returns the home of a gateway for a new watch, which keeps it in existence.
+    pub fn join_home(&self) -> Arc<Home> {
+        let mut shared = lock(&self.home);
+        let home = shared.upgrade().unwrap_or_default();
+        *shared = Arc::downgrade(&home);
+        home
     }
 
     /// Refuses all further requests, because the replica in this process has ended.
@@ -433,14 +443,11 @@ impl Sessions {
     /// replica runs in this process, each session learns the configuration from that replica instead.
     pub fn exchange_configuration(&self, client: &AsyncConnection) {
         if self.member.is_none() {
-            let mut knowledge = lock(&self.knowledge);
-            client.with_session(|session| {
-                knowledge.exchange_timelines(session);
-                knowledge.note_replica(session);
-            });
+            let mut knowledge = self.knowledge();
+            client.with_session(|session| knowledge.exchange_timelines(session));
         }
         if self.in_process.is_none() {
-            let mut knowledge = lock(&self.knowledge);
+            let mut knowledge = self.knowledge();
             client.with_session(|session| knowledge.exchange_configuration(session));
         }
     }
@@ -455,6 +462,21 @@ impl Sessions {
         }
         Ok(Box::new(client))
     }
+
+    /// Lets a gateway's session prefer the replica of the open watches, or else the fastest one.
+    fn prefer_home(&self, connection: &AsyncConnection) {
+        if self.in_process.is_some() {
+            return;
+        }
+
+        let home = lock(&self.home).upgrade().and_then(|home| home.replica());
+        connection.with_session(|session| match home {
+            Some(replica) => session.prefer(replica),
+            None if self.config.replica.is_none() => session.end_preference(),
+            // A gateway with the config file of a replica keeps its last preference.
+            None => {}
+        });
+    }
 }
 
 /// Waits for one slot of a concurrency limit, and charges it to the client's access token.
@@ -464,6 +486,26 @@ async fn take_turn(turns: &Quota, rights: &Rights) -> Result<Permit, Problem> {
 }
 
 impl Session {
+    /// Returns the session token for a response, dated so that a later update can reuse it.
+    pub fn dated_token(&self) -> SessionToken {
+        self.note_token();
+        AsyncConnection::dated_token(self)
+    }
+
+    /// Returns the session token for a client that is about to send an update with an idempotency key.
+    pub fn token_for_update(&self) -> SessionToken {
+        self.note_token();
+        AsyncConnection::token_for_update(self)
+    }
+
+    /// Tells the watches of a gateway that a client gets the token of this session.
+    fn note_token(&self) {
+        if self.sessions.in_process.is_none() {
+            let mut knowledge = self.sessions.knowledge();
+            self.with_session(|session| knowledge.note_token(session));
+        }
+    }
+
     /// Does the work that a request needs before it is sent.
     pub async fn prepare(self, preparation: Option<Preparation>) -> Result<Self, ClientError> {
         match preparation {

@@ -1,7 +1,11 @@
 //! Passes what one session of a server has learnt about the cluster on to the others.
 
-use crate::client::{KnownConfiguration, Session};
-use chinwag_proto::{causal::ReplicaId, membership::Timeline};
+use crate::client::{Issuer, KnownConfiguration, Session};
+use chinwag_proto::{
+    causal::{ReplicaId, Timestamp},
+    membership::Timeline,
+};
+use std::collections::BTreeMap;
 
 /// The cluster configuration and the timelines, as far as any session of a server has learnt them.
 ///
@@ -15,8 +19,10 @@ pub struct SharedKnowledge {
     last_timeline: Option<Timeline>,
     /// The latest timeline that the members have refused to follow.
     refused_timeline: Option<Timeline>,
-    /// The replica that has served the latest request.
-    last_replica: Option<ReplicaId>,
+    /// The merged timestamps of the tokens that clients have got, by the replica that has served the request.
+    issued: BTreeMap<ReplicaId, Timestamp>,
+    /// The cluster and the timeline to which `issued` belongs.
+    issuer: Option<Issuer>,
 }
 
 impl SharedKnowledge {
@@ -28,22 +34,23 @@ impl SharedKnowledge {
         }
     }
 
-    /// Notes the replica that a session has used for its request.
-    pub fn note_replica(&mut self, session: &Session) {
-        let Session { replicas, .. } = session;
-        if let Some(replica) = replicas.last_used() {
-            self.last_replica = replicas.directory().id_of(replica);
+    /// Notes that a client gets the token of this session, which may tie it to the session's replica.
+    pub fn note_token(&mut self, session: &Session) {
+        let Some(replica) = session.last_replica() else { return };
+        if !session.has_genuine_token() {
+            return;
         }
+
+        if self.issuer != session.verifier.issuer() {
+            self.issuer = session.verifier.issuer();
+            self.issued.clear();
+        }
+        self.issued.entry(replica).or_insert_with(|| session.seen().clone()).merge(session.seen());
     }
 
-    /// Lets the session of a watch prefer the replica of the latest request.
-    ///
-    /// The client merges the tokens of its watch with those of its requests. If these came from both sides of
-    /// a partition, no replica could serve it.
-    pub fn suggest_replica(&self, session: &mut Session) {
-        if let Some(replica) = self.last_replica {
-            session.prefer(replica);
-        }
+    /// Returns the updates that clients have seen at each replica.
+    pub(super) fn issued(&self) -> &BTreeMap<ReplicaId, Timestamp> {
+        &self.issued
     }
 
     /// Notes the timeline that a session uses, and exchanges the latest refused timeline with it.

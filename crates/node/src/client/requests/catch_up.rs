@@ -554,6 +554,11 @@ impl CatchUp {
             return false;
         }
 
+        // The subscription may bring updates that only this replica has, so it decides when to leave.
+        if replicas.is_watched(replica) {
+            return false;
+        }
+
         // This request needs no quorum, but a later one may. So we leave the replica if another one can take
         // over. A client that is in the minority itself keeps using it.
         replicas.statuses().any(|(other, other_status)| {

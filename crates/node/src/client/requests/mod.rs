@@ -259,6 +259,8 @@ impl Requests {
             issuer: verifier.issuer(),
             period: self.dispatcher.state().label.period,
             time_ms: self.has_members_time.then_some(self.dispatcher.state().label.time_ms),
+            watched: None,
+            delegation: None,
         }
     }
 

@@ -6,6 +6,7 @@
 //! | `parameters.rs` | reads the query from the parameters |
 //! | `start.rs` | chooses the point from which the watch starts, and checks it |
 //! | `source.rs` | subscribes, in this process or over the network |
+//! | `gateway.rs` | keeps a gateway's watch and its requests on one side of a partition |
 //! | `rights.rs` | keeps from the client what it may not read |
 //! | `memory.rs` | charges the query and the events to the access token |
 //! | `events.rs` | writes the events |
@@ -15,6 +16,7 @@
 //! while it has no contact with a quorum, so that its answers may be stale.
 
 pub(super) mod events;
+pub(super) mod gateway;
 pub(super) mod memory;
 mod parameters;
 mod rights;
@@ -82,8 +84,8 @@ pub async fn watch(
     let query_memory = api.charge_parsed(rights.token_name(), memory_of_query(&query))?;
 
     let is_gateway = local.is_none();
-    let since = choose_start(&api, &rights, &headers, since.as_deref(), &query, is_gateway).await?;
-    let source = Source::subscribe(&api, local, &query, &since).await?;
+    let start = choose_start(&api, &rights, &headers, since.as_deref(), &query, is_gateway).await?;
+    let source = Source::subscribe(&api, local, &query, &start).await?;
 
     let revoked = api.credentials().revoked(rights.clone(), prefixes_of(&query));
     let replica = api.local_replica().clone();
@@ -94,7 +96,7 @@ pub async fn watch(
         source,
         version,
         query,
-        since,
+        since: start.since,
         rights,
         api,
         is_isolated: false,
@@ -144,6 +146,7 @@ impl Watcher {
                 return Ok(Bytes::from_static(KEEP_ALIVE));
             };
             let (notification, bytes) = next?;
+            self.source.admit(&self.api, &notification).await?;
             let after = Since::Cursor(notification.cursor.clone());
 
             let encoder = EventEncoder::new(

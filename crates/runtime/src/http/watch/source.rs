@@ -1,9 +1,10 @@
 //! The subscription behind a watch, at the replica in this process or over the network. `events.rs`
 //! writes its notifications.
 
-use crate::{
-    client::AsyncConnection,
-    http::{problem::Problem, sessions::Sessions, watch::memory::SharedEvents},
+use crate::http::{
+    problem::Problem,
+    sessions::Sessions,
+    watch::{events::End, gateway::GatewayWatch, memory::SharedEvents, start::Start},
 };
 use axum::http::StatusCode;
 use chinwag_node::{
@@ -30,29 +31,43 @@ impl LocalSubscriptions {
 pub enum Source {
     /// The replica in this process.
     Replica(Subscription, Arc<LocalSubscriptions>),
-    /// Any replica, over a dedicated connection, because long-lived watches would exhaust the session pool.
-    Cluster(Box<AsyncConnection>),
+    /// Any replica, over the network.
+    Cluster(Box<GatewayWatch>),
 }
 
 impl Source {
     /// Subscribes at the replica in this process, or over the network if there is no `local` one.
-    pub async fn subscribe(
+    pub(super) async fn subscribe(
         api: &Sessions,
         local: Option<Arc<LocalSubscriptions>>,
         query: &ErasedQuery,
-        since: &Since,
+        Start { since, tested }: &Start,
     ) -> Result<Self, Problem> {
         if let Some(local) = local {
             let subscription = local.subscriptions.subscribe(query.clone(), since.clone());
             return Ok(Self::Replica(subscription.map_err(subscribe_problem)?, local));
         }
 
-        let client = api.connect_for_watch().await.map_err(|error| {
+        let client = api.connect().await.map_err(|error| {
             let reason = format!("the gateway has no connection to its cluster: {error}");
             Problem::new(StatusCode::SERVICE_UNAVAILABLE, "no_cluster", reason)
         })?;
+        if let Some(tested) = tested {
+            // With the client's tokens, the subscription stays on their side of a partition.
+            client.merge_token(&tested.token)?;
+        }
         client.subscribe(query, since.clone()).map_err(subscribe_problem)?;
-        Ok(Self::Cluster(Box::new(client)))
+
+        let replica = tested.as_ref().and_then(|tested| tested.replica);
+        Ok(Self::Cluster(Box::new(GatewayWatch::new(client, api.join_home(), replica))))
+    }
+
+    /// Waits until the client may get the notification that [`Source::next`] has just returned.
+    pub async fn admit(&mut self, api: &Sessions, notification: &Notification) -> Result<(), End> {
+        match self {
+            Self::Replica(..) => Ok(()),
+            Self::Cluster(watch) => watch.admit(api, notification).await,
+        }
     }
 
     /// Returns the next notification, or `None` if the replica has stopped. Dropping the future loses none.
@@ -66,7 +81,7 @@ impl Source {
                     (next, _) => Ok(next),
                 }
             }
-            Self::Cluster(client) => Ok(client.next_notification().await?.map(Arc::new)),
+            Self::Cluster(watch) => Ok(watch.client.next_notification().await?.map(Arc::new)),
         }
     }
 
@@ -77,7 +92,7 @@ impl Source {
                 *subscription = local.subscriptions.subscribe(query.clone(), since.clone())?;
                 Ok(())
             }
-            Self::Cluster(client) => client.subscribe(query, since.clone()),
+            Self::Cluster(watch) => watch.client.subscribe(query, since.clone()),
         }
     }
 
