@@ -1,14 +1,15 @@
 //! Tests the live view of real processes over HTTP. `scripts/browser.sh` tests the page itself.
 
-use crate::common::processes::{Process, TIMEOUT, chinwag, text, wait_until};
+use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
 use chinwag_runtime::net;
+use chinwag_service::store::Store;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use std::{
     fs,
     io::{BufRead, BufReader, Read, Write},
     net::TcpStream,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, Output, Stdio},
     thread,
     time::{Duration, Instant},
@@ -223,16 +224,44 @@ fn cursors(url: String, token: &str) -> impl Iterator<Item = String> + use<> {
     lines.filter_map(|line| Some(line.unwrap().strip_prefix("id: ")?.to_owned()))
 }
 
+/// Starts a gateway, and returns it with the URL of its API.
+fn start_gateway(config: &Path) -> (Process, String) {
+    let at = net::free_addresses(1).unwrap()[0].to_string();
+    let mut command = chinwag();
+    command.args(["gateway", "--listen", &at, "--config"]).arg(config);
+    let gateway = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
+
+    wait_until("the gateway listens", || TcpStream::connect(&at).is_ok());
+    (gateway, format!("http://{at}/v1"))
+}
+
+/// The session of the requests is idle during the pause, so by itself it has no reason to move.
+#[test]
+fn gateway_sends_updates_to_the_replica_of_its_watch() {
+    let cluster = Cluster::start_with_patient_clients::<Store>(3);
+    fs::write(cluster.file("gateway.toml"), toml_of(&cluster.config)).unwrap();
+    let (_process, gateway) = start_gateway(&cluster.file("gateway.toml"));
+    let token = use_key(&gateway, "flag", Some("old"), "");
+    let mut watch = cursors(format!("{gateway}/watch?key=flag"), &token);
+    watch.next().unwrap();
+    let write = || cluster.accepting::<Store>(|| _ = use_key(&gateway, "own", Some("1"), &token));
+    let first = write()[0];
+    cluster.wait_until_all_agree::<Store>();
+
+    cluster.while_paused::<Store>(first, || {
+        let other = ((first + 1) % 3).to_string();
+        text(&cluster.call(&["update", "--replica", &other, "put", "flag", "new"]));
+        watch.next().unwrap();
+    });
+
+    assert!(!write().contains(&first));
+}
+
 /// The watch can begin at any replica, so each one has a client that the watch may belong to.
 #[test]
 fn gateway_resumes_a_watch_on_the_side_of_its_client() {
     let cluster = Watched::start();
-    let at = net::free_addresses(1).unwrap()[0].to_string();
-    let mut command = chinwag();
-    command.args(["gateway", "--listen", &at, "--config"]).arg(cluster.file("cluster.toml"));
-    let _gateway = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
-    wait_until("the gateway listens", || TcpStream::connect(&at).is_ok());
-    let gateway = format!("http://{at}/v1");
+    let (_process, gateway) = start_gateway(&cluster.file("cluster.toml"));
     let apis = [0, 1, 2].map(|id| cluster.started["replicas"][id]["api"].as_str().unwrap());
     let first = use_key(&gateway, "flag", Some("old"), "");
     for api in apis {

@@ -331,6 +331,27 @@ fn watch_and_pending_post_stay_at_an_isolated_replica() {
     }
 }
 
+/// The sender waits for the status of rm1, which is slow, and meanwhile gets those of the majority.
+#[test]
+fn pending_post_stays_with_the_watch_in_a_minority() {
+    let cluster = SharedCluster::<Store>::new(5);
+    cluster.set_client_delays([1, 30, 20, 20, 20]);
+    let mut program = Program::watching(&cluster, StoreQuery::Get("flag".into()));
+    for other in 2..5 {
+        cluster.sever(0, other);
+        cluster.sever(1, other);
+    }
+    let posted = program.session.delegate().unwrap();
+    program.change_at(0, put("flag"));
+    program.pass(8 * SECOND);
+
+    program.send_posted(posted, put("own"));
+    program.flush();
+
+    assert_eq!(program.session.seen().get(ReplicaId(0)), 2);
+    program.write_and_read(put("own"));
+}
+
 #[test]
 fn posts_leave_an_isolated_replica_with_the_watch() {
     let mut program = Program::<Counter>::near_rm0(());

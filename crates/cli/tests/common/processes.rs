@@ -157,6 +157,13 @@ impl Cluster {
         Self::on_free_ports::<S>(replicas).with_keys().launch::<S>(|_| {})
     }
 
+    /// Starts members whose clients do not take a busy machine for a reason to turn to another one.
+    pub fn start_with_patient_clients<S: Service>(replicas: u16) -> Self {
+        let mut cluster = Self::on_free_ports::<S>(replicas);
+        cluster.config.client.retry_after_ms = 3_000;
+        cluster.launch::<S>(|_| {})
+    }
+
     /// Creates a cluster on free ports, without files or processes.
     pub fn on_free_ports<S: Service>(replicas: u16) -> Self {
         Self::new(config::<S>(&net::free_addresses(replicas).unwrap()))
@@ -252,6 +259,26 @@ impl Cluster {
         waitpid(Some(Pid::from_child(&process.0)), WaitOptions::UNTRACED).unwrap();
         copy_directory(&self.file(&format!("rm{id}")), to);
         process.signal(Signal::CONT);
+    }
+
+    /// Pauses a member during `action`, and then waits until all members are in contact and agree again.
+    pub fn while_paused<S: Service>(&self, id: u16, action: impl FnOnce()) {
+        self.process(id).signal(Signal::STOP);
+        action();
+        self.process(id).signal(Signal::CONT);
+
+        self.wait_until_all_agree::<S>();
+        wait_until("all members are in contact", || {
+            self.statuses::<S>().is_some_and(|all| all.iter().all(|status| status.lost.is_empty()))
+        });
+    }
+
+    /// Returns the members that accept an update during `action`.
+    pub fn accepting<S: Service>(&self, action: impl FnOnce()) -> Vec<u16> {
+        let count = |id| self.wait_for::<S>(id).replica_ts.get(ReplicaId(id));
+        let before: Vec<_> = self.ids().into_iter().map(count).collect();
+        action();
+        self.ids().into_iter().filter(|id| count(*id) > before[usize::from(*id)]).collect()
     }
 
     /// Sends SIGTERM, and waits until the replica ends.

@@ -111,6 +111,30 @@ fn subscriber_leaves_a_dead_replica() {
     assert_matches!(next, Some(Err(ClientError::TimedOut { .. })));
 }
 
+/// The sender of the posts is idle during the pause, so by itself it has no reason to move.
+#[test]
+fn posts_follow_a_subscriber_to_another_replica() {
+    let cluster = Cluster::start_with_patient_clients::<Counter>(3);
+    let [client, writer] = [0, 1].map(|id| {
+        let client = cluster.client::<Counter>(TIMEOUT);
+        client.set_route(Route::Only(ReplicaId(id)));
+        client
+    });
+    let client = subscribed(client, &());
+    let post = || client.post(1).and_then(|_| client.flush()).unwrap();
+    post();
+    next(&client);
+    client.set_route(Route::Fastest);
+    cluster.wait_until_all_agree::<Counter>();
+
+    cluster.while_paused::<Counter>(0, || {
+        writer.update(1).unwrap();
+        next(&client);
+    });
+
+    assert!(!cluster.accepting::<Counter>(post).contains(&0));
+}
+
 #[test]
 fn long_backlog_becomes_the_current_answer() {
     let (mut site, _) = Site::new::<Store>(1);
