@@ -1,6 +1,6 @@
 //! Tests the store's own commands with real processes: locks, expiry, versions, export and import.
 
-use crate::common::processes::{Cluster, Process, TIMEOUT, text, wait_until};
+use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, text, toml_of, wait_until};
 use chinwag_node::client::{ClientSetup, Route};
 use chinwag_proto::causal::ReplicaId;
 use chinwag_runtime::client::{
@@ -13,6 +13,7 @@ use serde_json::json;
 use std::{
     assert_matches, fs,
     io::{BufRead, BufReader, Write},
+    net::{SocketAddr, UdpSocket},
     process::{Output, Stdio},
     time::{Duration, Instant},
 };
@@ -448,6 +449,49 @@ fn slow_readers_get_one_state_and_hold_nothing() {
     for (export, reader) in exports {
         assert!(std::io::read_to_string(reader).unwrap() == lines && export.wait().success());
     }
+}
+
+/// The test forwards the datagrams itself, so that it can restart the replica after a few pages.
+#[test]
+fn export_that_begins_again_prints_only_its_last_state() {
+    let mut cluster = Cluster::start::<Store>(1, 0);
+    let lines = large_lines(12);
+    text(&import(&cluster, &lines));
+    let replica: SocketAddr = cluster.config.replicas[0].parse().unwrap();
+
+    let relay = UdpSocket::bind("127.0.0.1:0").unwrap();
+    relay.set_read_timeout(Some(Duration::from_millis(10))).unwrap();
+    let mut config = cluster.config.clone();
+    config.replicas = vec![relay.local_addr().unwrap().to_string()];
+    fs::write(cluster.file("relayed.toml"), toml_of(&config)).unwrap();
+    let mut command = chinwag();
+    command.args(["export", "--config"]).arg(cluster.file("relayed.toml")).stderr(Stdio::null());
+    let mut export = Process::spawn(command.stdout(fs::File::create(cluster.file("out")).unwrap()));
+
+    let mut client = None;
+    let mut buffer = vec![0; 1 << 16];
+    let mut forward_until = |bytes_max| {
+        let mut received = 0;
+        while received < bytes_max && export.status().is_none() {
+            let Ok((length, from)) = relay.recv_from(&mut buffer) else { continue };
+            if from == replica {
+                received += length;
+                relay.send_to(&buffer[..length], client.unwrap()).unwrap();
+            } else {
+                client = Some(from);
+                relay.send_to(&buffer[..length], replica).unwrap();
+            }
+        }
+    };
+
+    forward_until(6 * PAGE_BYTES);
+    text(&run(&cluster, "update delete k000"));
+    cluster.terminate(0);
+    cluster.run(0);
+    forward_until(usize::MAX);
+
+    assert!(export.wait().success());
+    assert!(fs::read_to_string(cluster.file("out")).unwrap() == lines.split_once('\n').unwrap().1);
 }
 
 #[test]

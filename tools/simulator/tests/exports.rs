@@ -3,6 +3,7 @@
 use chinwag_harness::blocking::{SharedCluster, TestClient};
 use chinwag_model_catalogue::store::write;
 use chinwag_node::{
+    client::ClientSetup,
     protocol::{ErasedQuery, Message},
     replica::{CAPTURE_IDLE_TIMEOUT, EXPORTS_MAX},
     transport::Clock,
@@ -85,25 +86,7 @@ impl Site {
         prefix: &str,
         after_first_page: impl FnOnce(),
     ) -> Result<Exported, ExportError> {
-        let mut after_first_page = Some(after_first_page);
-        let mut exported = Exported::default();
-        self.client().export(prefix, |event| {
-            match event {
-                ExportEvent::Page(parts) => {
-                    exported.keys.extend(parts.into_iter().map(|part| part.key));
-                    if let Some(act) = after_first_page.take() {
-                        act();
-                    }
-                }
-                ExportEvent::Restart => {
-                    exported.keys.clear();
-                    exported.restarts += 1;
-                }
-                ExportEvent::Waiting => exported.has_waited = true,
-            }
-            Ok(())
-        })?;
-        Ok(exported)
+        export(&mut self.client(), prefix, after_first_page)
     }
 
     /// Drops the requests of exports that `is_lost` selects by their receiver.
@@ -118,6 +101,33 @@ impl Site {
     fn damage(&self, replica: usize) {
         self.0.cluster().nodes[replica].disk().unwrap().damage.lock().is_found = true;
     }
+}
+
+/// Does [`Site::export`] with this client.
+fn export(
+    client: &mut TestClient<Store>,
+    prefix: &str,
+    after_first_page: impl FnOnce(),
+) -> Result<Exported, ExportError> {
+    let mut after_first_page = Some(after_first_page);
+    let mut exported = Exported::default();
+    client.export(prefix, |event| {
+        match event {
+            ExportEvent::Page(parts) => {
+                exported.keys.extend(parts.into_iter().map(|part| part.key));
+                if let Some(act) = after_first_page.take() {
+                    act();
+                }
+            }
+            ExportEvent::Restart => {
+                exported.keys.clear();
+                exported.restarts += 1;
+            }
+            ExportEvent::Waiting => exported.has_waited = true,
+        }
+        Ok(())
+    })?;
+    Ok(exported)
 }
 
 /// Returns the step that asks for a capture without dependencies.
@@ -180,6 +190,34 @@ fn export_begins_again_after_each_loss_of_its_capture() {
         let Exported { keys, restarts, .. } = exported.unwrap();
         assert!(keys == MOVED_KEYS && restarts == 1, "{name}: {keys:?} after {restarts} restarts");
     }
+}
+
+#[test]
+fn export_begins_again_without_the_updates_of_a_dead_member() {
+    let site = Site::new(3);
+    site.0.isolate(&[0]);
+    site.move_key();
+    let (setup, socket) = site.0.socket(0);
+    let setup = ClientSetup::new(setup.client, setup.codec, setup.replicas);
+    let mut client = TestClient::<Store>::new(setup, socket, site.0.clone());
+
+    let exported = export(&mut client, "", || site.0.cluster().switch_off(ReplicaId(0)));
+
+    let Exported { keys, restarts, .. } = exported.unwrap();
+    assert!(keys == KEYS && restarts > 0, "{keys:?} after {restarts} restarts");
+}
+
+#[test]
+fn export_takes_no_capture_that_lacks_an_earlier_update() {
+    let site = Site::new(3);
+    site.0.isolate(&[1]);
+    site.move_key();
+    site.0.pass(SECOND);
+    site.lose(|to, _| to != 1);
+
+    let error = site.export("", || ()).unwrap_err().to_string();
+
+    assert!(error.contains("rm1: it is starting, or lacks updates"), "{error}");
 }
 
 #[test]
