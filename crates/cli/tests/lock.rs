@@ -1,6 +1,6 @@
 //! Tests which processes `chinwag lock` waits for and stops. `store.rs` tests the lock itself.
 
-use crate::common::processes::{Cluster, Process, program, text};
+use crate::common::processes::{Cluster, Process, program, text, wait_until};
 use chinwag_service::store::Store;
 use rustix::process::{Pid, Signal, kill_process};
 use std::{
@@ -131,6 +131,20 @@ fn signal_for_lock_reaches_each_child() {
 }
 
 #[test]
+fn signal_for_lock_ends_a_suspended_command() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let (holder, command) =
+        Process::spawn_json(&mut lock(&cluster, &[], "echo $$; kill -STOP $$", ""));
+    wait_until("the command is suspended", || {
+        fs::read_to_string(format!("/proc/{command}/stat")).unwrap().contains(") T ")
+    });
+
+    let status = holder.terminate();
+
+    assert_eq!(status.code(), Some(128 + 15));
+}
+
+#[test]
 fn children_of_a_killed_holder_end_before_its_lease() {
     let cluster = Cluster::start::<Store>(1, 0);
 
@@ -175,6 +189,30 @@ fn command_with_its_own_session_ends_with_a_killed_guardian() {
     kill_process(pid(&guardian.to_string()), Signal::KILL).unwrap();
 
     assert_eq!((holder.wait().code(), has_children(&cluster)), (Some(7), false));
+}
+
+/// `lock` inherits `cat` from the shell that it replaces. It stops the job, because that kills its guardian.
+#[test]
+fn earlier_child_of_lock_is_not_stopped() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let script = "cat <&0 & exec $CHINWAG lock job -- sh -c 'kill -KILL $PPID; exec sleep 600'";
+    let (input, mut to_cat) = std::io::pipe().unwrap();
+    let (from_cat, output) = std::io::pipe().unwrap();
+    let holder = Process::spawn(
+        Command::new("bash")
+            .args(["-c", script])
+            .env("CHINWAG", program())
+            .env("CHINWAG_CONFIG", cluster.path(0))
+            .stdin(input)
+            .stdout(output)
+            .stderr(Stdio::null()),
+    );
+
+    let code = holder.wait().code();
+
+    write!(to_cat, "alive").expect("`cat` still reads");
+    drop(to_cat);
+    assert_eq!((code, &*std::io::read_to_string(from_cat).unwrap()), (Some(7), "alive"));
 }
 
 /// `script` runs its command on a new terminal, and types its own input there.
