@@ -2,7 +2,7 @@
 
 use crate::common::{
     namespaces::may,
-    processes::{Cluster, Process, chinwag, wait_until},
+    processes::{Cluster, Process, chinwag, program, text, wait_until},
 };
 use chinwag_runtime::{disk::replace_file, net::free_addresses};
 use chinwag_service::store::Store;
@@ -63,6 +63,31 @@ fn local_cluster_gives_other_accounts_no_data() {
         assert_eq!(status(OTHER, at, request), expected, "{request} at {at}");
     }
     assert!(cluster.terminate().success());
+}
+
+/// The other tests run their clusters as `root`, which is admitted in any case.
+#[test]
+fn cluster_of_an_ordinary_account_serves_its_owner() {
+    if !may(OTHER, "requests of another account") {
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    std::os::unix::fs::chown(&directory, Some(65_534), None).unwrap();
+    // The program may be in a directory that only `root` can enter.
+    let copy = directory.path().join("chinwag");
+    text(&Command::new("install").arg(program()).arg(&copy).output().unwrap());
+    let mut command = Command::new(OTHER[0]);
+    command.args(&OTHER[1..]).arg(copy).args(["cluster", "--replicas", "1", "--json", "--api"]);
+    let (cluster, started) =
+        Process::spawn_json(command.current_dir(&directory).stdin(Stdio::null()));
+    let api = started["replicas"][0]["api"].as_str().unwrap();
+    wait_until("the API answers `root`", || status(OWNER, api, "GET /v1/kv") == "200");
+
+    let third = &["setpriv", "--reuid=65533"][..];
+    let statuses = [OTHER, third].map(|account| status(account, api, "GET /v1/kv"));
+
+    assert!(cluster.terminate().success());
+    assert_eq!(statuses, ["200", "403"]);
 }
 
 #[test]
