@@ -16,7 +16,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from typing import Any
 from unittest import TestCase, mock
 
-from chinwag import AsyncClient, Client, Declined, Error, LockLost, Unavailable
+from chinwag import AsyncClient, Client, Declined, Error, LockLost, SessionLost, Unavailable
 from freezegun import freeze_time
 
 # A wait that never ends fails the test.
@@ -192,6 +192,56 @@ async def resume_watch() -> None:
 
 
 asyncio.run(resume_watch())
+
+
+class Forgetful(BaseHTTPRequestHandler):
+    """Answers each new session with a first page, and calls each other session lost."""
+
+    def do_POST(self) -> None:
+        self.rfile.read(int(self.headers["Content-Length"]))
+        if self.headers["Chinwag-Session"]:
+            self.send_response_only(410)
+            body = b'{"code":"session_lost","message":"","may_take_effect":false}'
+        else:
+            self.send_response_only(200)
+            self.send_header("Chinwag-Session", "token")
+            body = b'{"answer":{"keys":["a"]},"next":"a"}'
+        self.end_headers()
+        self.wfile.write(body)
+
+
+# Pages do not continue in the successor of a lost session, which could read the rest from older data.
+with HTTPServer(("127.0.0.1", 0), Forgetful) as forgetful:
+    threading.Thread(target=forgetful.serve_forever, daemon=True).start()
+    pages = Client(f"http://127.0.0.1:{forgetful.server_port}").keys("")
+    next(pages)
+    raises(SessionLost, next, pages)
+    raises(SessionLost, next, pages)
+    forgetful.shutdown()
+
+
+async def leave_a_loading_watch() -> None:
+    """A watch takes no cursor from a server that its session has left, because a cut may divide the two."""
+    loop = asyncio.get_running_loop()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.setblocking(False)
+        shared = AsyncClient([f"http://127.0.0.1:{listener.getsockname()[1]}", sys.argv[1]])
+        watch = shared.subscribe({"get": "python/left"})
+        first = asyncio.ensure_future(anext(watch))
+
+        with (await loop.sock_accept(listener))[0] as connection:
+            await loop.sock_recv(connection, 1 << 16)
+            await loop.sock_sendall(connection, b"HTTP/1.1 200 OK\r\n\r\n")
+            listener.close()
+            await shared.put("python/left", "value")
+            event = b'data: {"kind":"started","updates":[],"answer":0,"cursor":"left-0"}\n\n'
+            await loop.sock_sendall(connection, event)
+
+            assert "left-0" not in str(await first)
+        await watch.aclose()
+
+
+asyncio.run(leave_a_loading_watch())
 
 # A faked clock ends no lease, stops no timeout, and leaves nothing behind.
 with socket.create_server(("127.0.0.1", 0)) as silent, client.lock("python/lock", ttl=600):

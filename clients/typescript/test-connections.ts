@@ -484,6 +484,22 @@ test("pages continue after an error", LIMIT, async (context) => {
   assert.deepEqual([await Array.fromAsync(keys), keys.after], [["b"], null]);
 });
 
+/** The next session could read the rest from older data. */
+test("pages do not continue in the successor of a lost session", LIMIT, async (context) => {
+  const lost = { code: "session_lost", message: "", may_take_effect: false };
+  const server = createServer((request, response) => {
+    if (request.headers["chinwag-session"]) response.writeHead(410).end(JSON.stringify(lost));
+    else response.setHeader("Chinwag-Session", "token").end('{"answer":{"keys":["a"]},"next":"a"}');
+  });
+  context.after(() => server.close().closeAllConnections());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const keys = new Client(`http://127.0.0.1:${(server.address() as AddressInfo).port}`).keys("");
+  await keys.next();
+
+  await assert.rejects(keys.next(), { code: "session_lost" });
+  await assert.rejects(keys.next(), { code: "session_lost" });
+});
+
 test("the alert of a server with TLS reveals a wrong URL", LIMIT, async (context) => {
   const server = createTcpServer((socket) =>
     socket.once("data", () => socket.end("\x15\x03\x03\x00\x02\x022")),
@@ -550,6 +566,22 @@ test("a watch resumes with the tokens of its session", LIMIT, async (context) =>
   assert.equal(server.watches[1].req.headers["chinwag-session"], "token,cursor");
   watch.close();
   await events;
+});
+
+test("a watch takes no cursor from a server that its session has left", LIMIT, async (context) => {
+  const [left, current] = [await FakeServer.start(context), await FakeServer.start(context)];
+  const client = new Client([left.url, current.url], { timeoutMs: LONG_MS });
+  const watch = client.subscribe("get");
+  context.after(watch.close);
+  const next = watch.next();
+  await left.until(() => left.watches.length > 0);
+  left.hasQuorum = false;
+  await client.put("key", "value");
+
+  left.watches[0].write(EVENT.replace("cursor-0", "left-0"));
+  void current.until(() => current.watches.length > 0).then(() => current.watches[0].write(EVENT));
+
+  assert.match(JSON.stringify(await next), /cursor-0/);
 });
 
 test("a watch delivers an event that exceeds its buffer", LIMIT, async (context) => {
