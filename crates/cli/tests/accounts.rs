@@ -90,6 +90,37 @@ fn cluster_of_an_ordinary_account_serves_its_owner() {
     assert_eq!(statuses, ["200", "403"]);
 }
 
+/// Linux hides the open files of such a program from its children.
+#[test]
+fn lock_works_if_its_program_is_not_readable() {
+    if !may(OTHER, "requests of another account") {
+        return;
+    }
+    let cluster = Cluster::start::<Store>(1, 0);
+    let directory = tempfile::tempdir().unwrap();
+    std::os::unix::fs::chown(&directory, Some(65_534), None).unwrap();
+    for (mode, file, name) in
+        [("711", program().into(), "chinwag"), ("644", cluster.path(0), "config")]
+    {
+        let copy = directory.path().join(name);
+        text(&Command::new("install").args(["-m", mode]).arg(file).arg(copy).output().unwrap());
+    }
+
+    let mut command = Command::new(OTHER[0]);
+    command.args(&OTHER[1..]).args([
+        "./chinwag",
+        "lock",
+        "--config",
+        "config",
+        "job",
+        "--",
+        "echo",
+        "held",
+    ]);
+
+    assert_eq!(text(&command.current_dir(&directory).output().unwrap()), "held");
+}
+
 #[test]
 fn replica_started_by_hand_stays_private_until_it_has_tokens() {
     if !may(OTHER, "requests of another account") {

@@ -169,18 +169,19 @@ impl Guardian {
     }
 }
 
-/// Returns the path at which a child can open a pipe of this process. The child does not inherit the pipe,
-/// because it could not close that descriptor without `unsafe`, and would pass it on to the command.
-#[cfg(target_os = "linux")]
+/// Returns the path at which a child can open a pipe of this process.
 fn path_for_child(pipe: &impl AsFd) -> io::Result<PathBuf> {
-    Ok(fs::canonicalize("/proc/self/fd")?.join(pipe.as_fd().as_raw_fd().to_string()))
-}
+    let number = pipe.as_fd().as_raw_fd();
 
-/// Lets the children of this process inherit a pipe, and returns the path at which they can open it.
-#[cfg(not(target_os = "linux"))]
-fn path_for_child(pipe: &impl AsFd) -> io::Result<PathBuf> {
+    // A child cannot close an inherited descriptor without `unsafe`, and would pass it on to the command. So
+    // it opens ours, unless Linux hides these because our program has capabilities or is not readable.
+    #[cfg(target_os = "linux")]
+    if rustix::process::dumpable_behavior()? == rustix::process::DumpableBehavior::Dumpable {
+        return Ok(fs::canonicalize("/proc/self/fd")?.join(number.to_string()));
+    }
+
     rustix::io::fcntl_setfd(pipe, rustix::io::FdFlags::empty())?;
-    Ok(format!("/dev/fd/{}", pipe.as_fd().as_raw_fd()).into())
+    Ok(format!("/dev/fd/{number}").into())
 }
 
 /// Runs the guardian. Returns the exit code of the command, once the whole job has ended by itself.
