@@ -486,7 +486,7 @@ impl<C: Checker> Cluster<C> {
         let suspect = node.suspect.is_some();
         let time_ms = node.time_of_day_ms(now);
         let Some(host) = node.host.as_mut() else { return };
-        if self.plan.service == STORE {
+        if self.plan.service == STORE || self.plan.is_end_to_end() {
             host.set_time_of_day(time, time_ms);
         }
 
