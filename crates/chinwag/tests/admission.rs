@@ -147,8 +147,9 @@ fn removal_from_another_kind_fails() {
             .map(|op| client.update(op).err().map(|error| error.to_string()));
 
             let cause = format!("key \"k\" has another kind of value than a {wanted}");
+            let causes = [&cause, &cause, "change 3 of the batch does not fit key \"k\""];
             let fails =
-                results.each_ref().map(|error| error.as_ref().map(|text| text.contains(&cause)));
+                [0, 1, 2].map(|at| results[at].as_ref().map(|text| text.contains(causes[at])));
             assert_eq!(
                 fails,
                 [(kind != wanted).then_some(true); 3],

@@ -3,7 +3,12 @@
 use crate::mistakes::{Inventory, Op};
 use chinwag::{Config, Server, blocking::Client};
 use chinwag_runtime::net;
-use std::{fs, sync::atomic::Ordering, thread, time::UNIX_EPOCH};
+use std::{
+    fs,
+    sync::atomic::Ordering,
+    thread,
+    time::{Duration, Instant},
+};
 
 #[test]
 fn a_replica_and_a_client_take_one_call_each() {
@@ -28,13 +33,17 @@ fn a_replica_and_a_client_take_one_call_each() {
     client.flush().unwrap();
     assert_eq!(client.query(()).unwrap().0[0], 101);
 
-    let before_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
-    client.post(Op::Touch).unwrap();
-    client.flush().unwrap();
-    assert!(
-        client.query(()).unwrap().0[4] >= before_ms,
-        "a posted update has the time of its call"
-    );
+    let touch = || {
+        client.post(Op::Touch).unwrap();
+        client.flush().unwrap();
+        client.query(()).unwrap().0[4]
+    };
+    let first_ms = touch();
+    let touched_at = Instant::now();
+    while touched_at.elapsed() < Duration::from_millis(3) {
+        client.query(()).unwrap();
+    }
+    assert!(touch() > first_ms, "a posted update has the time of its call");
 
     // Dropping the client flushes its posted updates.
     for _ in 0..100 {

@@ -63,6 +63,10 @@ macro_rules! service {
                     matches!(op, Op::Check(0)).then(|| "there is no item 0".into())
                 }
 
+                fn may_set_deadline(_: &Op) -> bool {
+                    false
+                }
+
                 fn is_decision(_: &Op) -> bool {
                     false
                 }

@@ -55,10 +55,7 @@ pub struct Lease {
 #[non_exhaustive]
 pub enum LeaseError {
     /// Another client was first in the queue during the whole wait.
-    #[error(
-        "the lock {0:?} has another holder. Wait longer, or query the key to see the holder. An ordinary \
-         value holds the lock until it is deleted"
-    )]
+    #[error("the lock {0:?} has another holder. Wait longer, or query the key to see the holder")]
     Taken(String),
     /// The lease has ended before its release, so another client may have held the lock since.
     #[error(
