@@ -130,6 +130,22 @@ fn signal_for_lock_reaches_each_child() {
     }
 }
 
+/// The command hangs up on `lock`, on the guardian and on itself. Its update then gives `lock` time to react.
+#[test]
+fn hangup_under_nohup_stops_nothing() {
+    let cluster = Cluster::start::<Store>(1, 0);
+    let job = "kill -HUP $LOCK $PPID $$; $CHINWAG update put count 1";
+
+    let output = Command::new("sh")
+        .args(["-c", "LOCK=$$ exec nohup $CHINWAG lock job -- sh -c \"$0\"", job])
+        .env("CHINWAG", program())
+        .env("CHINWAG_CONFIG", cluster.path(0))
+        .output()
+        .unwrap();
+
+    assert_eq!((output.status.code(), &*count(&cluster)), (Some(0), "1"));
+}
+
 #[test]
 fn signal_for_lock_ends_a_suspended_command() {
     let cluster = Cluster::start::<Store>(1, 0);

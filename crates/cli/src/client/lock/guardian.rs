@@ -5,7 +5,7 @@
 //! deadline approaches. It then kills itself too. So it has an exit code only if the job has ended by itself,
 //! and that code is the command's.
 
-use super::{POLL_INTERVAL, job::Job};
+use super::{POLL_INTERVAL, job::Job, processes::is_ignored};
 use crate::{CliError, error::exit, output::program_name};
 use clap::Args;
 use rustix::{
@@ -188,7 +188,7 @@ fn path_for_child(pipe: &impl AsFd) -> io::Result<PathBuf> {
 pub fn guard(args: &GuardianArgs) -> Result<ExitCode, CliError> {
     // Only Linux has this file.
     let _ = fs::write("/proc/self/comm", GUARDIAN);
-    for signal in SURVIVED_SIGNALS {
+    for signal in SURVIVED_SIGNALS.into_iter().filter(|signal| !is_ignored(*signal)) {
         signal_hook::flag::register(signal, Arc::default()).map_err(CliError::failed)?;
     }
 

@@ -94,7 +94,9 @@ pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
     guards.push(lease.guard());
 
     let stop = stop_flag()?;
-    signal_hook::flag::register(SIGHUP, Arc::clone(&stop)).map_err(CliError::failed)?;
+    if !processes::is_ignored(SIGHUP) {
+        signal_hook::flag::register(SIGHUP, Arc::clone(&stop)).map_err(CliError::failed)?;
+    }
     let code = run(args, &lease, &guards, &stop)
         .map_err(|error| CliError::usage(format!("cannot run {:?}: {error}", args.command[0])))?;
     let Some(code) = code else { return Err(lease_error(LeaseError::Lost(args.key.clone()))) };

@@ -44,6 +44,15 @@ fn can_scan() -> bool {
         && fs::read_link("/proc/self").is_ok_and(|link| link.as_os_str() == &*own)
 }
 
+/// Returns whether this process ignores a signal, as it does SIGHUP under `nohup`. A handler would undo that,
+/// also for its children. Without `/proc`, no signal counts as ignored.
+pub fn is_ignored(signal: i32) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (signal - 1)) != 0)
+}
+
 /// Returns all processes. A scan is not atomic, so it can miss a process that begins meanwhile.
 pub fn scan() -> io::Result<Vec<Process>> {
     if !can_scan() {
