@@ -101,6 +101,11 @@ impl<const CORRECTED: bool> Service for Stock<CORRECTED> {
     fn fence() -> Option<Op> {
         Some(Op::Fence)
     }
+
+    // Otherwise a client would first ask for the time, and so never send an update to a silent replica.
+    fn may_set_deadline(_: &Op) -> bool {
+        false
+    }
 }
 
 type Faulty = Stock<false>;
