@@ -31,6 +31,8 @@ pub(super) struct ClusterClock {
     peers: BTreeMap<ReplicaId, Option<RunningClock>>,
     /// The time that the member has last trusted, in this process or an earlier one.
     trusted: Option<RunningTime>,
+    /// Whether a majority of clocks has agreed since this process started.
+    has_had_majority: bool,
     store_at: Duration,
     compares_until: Duration,
 }
@@ -156,8 +158,14 @@ impl ClusterClock {
         }
 
         let own = self.own(now)?;
-        let peers: Vec<_> = self.peers.values().map(|clock| Some((*clock)?.at(now))).collect();
+        let mut peers: Vec<_> = self.peers.values().map(|clock| Some((*clock)?.at(now))).collect();
         let members = node.membership.members().count();
+        // A member that knows the time counts absent peers as votes against a change. Otherwise two wrong
+        // clocks of five would win as soon as two right ones were away.
+        if self.has_had_majority {
+            peers.resize(peers.len().max(members - 1), None);
+        }
+
         let StoredTime { certain_ms, latest_ms } = self.trusted_at(now);
         Some(node.trusted_time(Clocks { own, peers: &peers, members, certain_ms, latest_ms }))
     }
@@ -213,7 +221,10 @@ impl ClusterClock {
         let own = &mut self.own.as_mut().expect("a member with a time has a clock").clock;
 
         match basis {
-            TimeBasis::Majority => own.is_good = own.at(now).agrees_with(earliest_ms),
+            TimeBasis::Majority => {
+                own.is_good = own.at(now).agrees_with(earliest_ms);
+                self.has_had_majority = true;
+            }
             // The clock of the only member stays good when a second member joins.
             TimeBasis::GoodClocks => own.is_good |= node.membership.members().count() == 1,
             TimeBasis::Disagreement => {}

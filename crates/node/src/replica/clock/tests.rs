@@ -315,3 +315,23 @@ fn two_wrong_clocks_of_five_do_not_win_by_answering_first() {
 
     assert_eq!(clock.time(Duration::ZERO, &node).unwrap().earliest_ms, START_MS);
 }
+
+#[test]
+fn two_wrong_clocks_of_five_do_not_win_while_others_are_away() {
+    for (away, jumps_later) in [(2, false), (3, false), (2, true), (3, true)] {
+        let mut cluster = Cluster::new(5);
+        let jump = |cluster: &mut Cluster| {
+            cluster.members[3..].iter_mut().for_each(|member| member.error_ms = 3_600_000);
+            cluster.pass(SETTLING_MS);
+        };
+        if !jumps_later {
+            jump(&mut cluster);
+        }
+
+        cluster.members[..away].iter_mut().for_each(|member| member.cut_until_ms = u64::MAX);
+        jump(&mut cluster);
+
+        let earliest = [0, 1, 2, 3, 4].map(|id| cluster.errors_s(id)[0]);
+        assert_eq!(earliest, [0; 5], "{away} {jumps_later}");
+    }
+}
