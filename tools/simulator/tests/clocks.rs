@@ -7,7 +7,7 @@ use chinwag_harness::{
 };
 use chinwag_model_catalogue::store::{texts, write};
 use chinwag_node::{
-    client::{ClientError, ClientSetup},
+    client::{ClientError, ClientSetup, Session},
     protocol::{ErasedQuery, Message},
     replica::Subscription,
     wire::{Cause, Packet, Since},
@@ -500,6 +500,17 @@ fn client_that_never_catches_up_asks_for_the_time() {
     site.0.pass(5 * SECOND);
 
     assert_eq!(site.stored("notice"), [true; 3]);
+}
+
+/// The API of a read replica may never hear a member, but Django and Express cannot read without a time.
+#[test]
+fn token_has_the_local_time_until_a_member_answers() {
+    let (setup, _) = SharedCluster::<Store>::starting(3).socket(0);
+    let mut session = Session::new(setup, Timestamp::zero(3));
+
+    session.set_time(SECOND, 5_000, None);
+
+    assert_ne!(session.token_with_time(SECOND), session.token());
 }
 
 /// Both clocks count alike, so the member deletes by the earlier one.

@@ -466,12 +466,9 @@ impl Session {
         self.token_at(TokenTime::default())
     }
 
-    /// Returns a token for an HTTP response. It also contains the members' time if the session knows that,
-    /// because clients compare deadlines with it.
+    /// Returns a token for an HTTP response. It also contains the time, because clients compare deadlines
+    /// with it. If no member has answered, as at a read replica that is cut off, that is the local time.
     pub fn token_with_time(&self, now: Duration) -> SessionToken {
-        if !self.clock.follows_members() {
-            return self.token();
-        }
         self.token_at(TokenTime { ms: self.clock.time_ms(now), is_for_update: false })
     }
 
