@@ -19,16 +19,16 @@ pub(super) struct SessionClock {
     members: Option<TimeOfDay>,
     /// Whether the local clock has jumped ahead since that reply.
     may_have_slept: bool,
-    /// The local time at which the program created the next update, if it was queued before its submission.
-    posted_ms: Option<u64>,
+    /// The uptime at which the program created the next update, if it was queued before its submission.
+    posted_at: Option<Duration>,
     /// The time that all updates carry, whenever they are sent.
     frozen_ms: Option<u64>,
 }
 
 impl SessionClock {
     /// Records a reading of the local wall clock, in milliseconds since 1970. If the next update has waited
-    /// in a queue, `posted_ms` is the local time at which the program created it.
-    pub fn set_local_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
+    /// in a queue, `posted_at` is the uptime at which the program created it.
+    pub fn set_local_time(&mut self, now: Duration, time_ms: u64, posted_at: Option<Duration>) {
         // The monotonic clock stops while the machine is suspended, but the local clock may also have been
         // set. Only a member can tell. Until then we assume a sleep, because nothing expires early that way.
         if let Some(local) = self.local
@@ -42,7 +42,7 @@ impl SessionClock {
         }
 
         self.local = Some(TimeOfDay::new(now, time_ms));
-        self.posted_ms = posted_ms;
+        self.posted_at = posted_at;
     }
 
     /// Returns whether a member has reported its time since the local clock last jumped ahead.
@@ -77,18 +77,13 @@ impl SessionClock {
             return frozen_ms;
         }
 
-        let local_ms = self.local.map_or(0, |local| local.at(now));
-        let now_ms = match self.members {
-            Some(members) => members.at(now),
-            None => local_ms,
-        };
+        let now_ms = self.members.or(self.local).map_or(0, |clock| clock.at(now));
+        let Some(posted_at) = self.posted_at else { return now_ms };
 
-        let Some(posted_ms) = self.posted_ms else { return now_ms };
-
-        // A queued update carries the time of its creation. Only the local clock was read then, and it can
-        // differ from those of the members, so we take just the age from it.
-        let age_ms = local_ms.saturating_sub(posted_ms);
-        now_ms.saturating_sub(age_ms)
+        // A queued update carries the time of its creation. Its age leaves out a sleep, which only lets it
+        // expire late. The wall clock would count that, but also each step by which it is set ahead.
+        let age = now.saturating_sub(posted_at);
+        now_ms.saturating_sub(age.as_millis().try_into().unwrap_or(u64::MAX))
     }
 }
 
@@ -106,5 +101,17 @@ mod tests {
         clock.set_local_time(now, 60_000, None);
 
         assert_eq!((clock.time_ms(now), clock.follows_members()), (560_000, false));
+    }
+
+    #[test]
+    fn queued_update_does_not_age_by_a_jump() {
+        let [posted_at, now] = [1, 4].map(Duration::from_secs);
+        let mut clock = SessionClock::default();
+        clock.set_local_time(posted_at, 1_000, None);
+
+        clock.set_local_time(now, 400_000, Some(posted_at));
+        clock.on_status(now, 500_000);
+
+        assert_eq!(clock.time_ms(now), 497_000);
     }
 }

@@ -389,10 +389,9 @@ impl Session {
     /// Sets the local wall-clock time, in milliseconds since 1970. Updates without a deadline carry this
     /// time until a member reports its own.
     ///
-    /// If the next update has waited in a queue, `posted_ms` is the local time at which the program created
-    /// it.
-    pub fn set_time(&mut self, now: Duration, time_ms: u64, posted_ms: Option<u64>) {
-        self.clock.set_local_time(now, time_ms, posted_ms);
+    /// If the next update has waited in a queue, `posted_at` is the uptime at which the program created it.
+    pub fn set_time(&mut self, now: Duration, time_ms: u64, posted_at: Option<Duration>) {
+        self.clock.set_local_time(now, time_ms, posted_at);
     }
 
     /// Reads the transport's measurements of the connection to each replica. Call this before

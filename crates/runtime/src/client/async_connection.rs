@@ -336,7 +336,7 @@ impl AsyncConnection {
         }
 
         let Some(sender) = &mut posts.sender else { return Err(op) };
-        sender.post(&mut connection.session, op, connection.clock.time_ms())
+        sender.post(&mut connection.session, op)
     }
 
     /// Waits until at most `pending_max` of the updates posted so far are still pending.

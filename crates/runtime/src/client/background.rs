@@ -16,6 +16,7 @@ use chinwag_node::{
     client::{CausalContext, ClientError, ClientSetup, Operation, Route, Session},
     config::Config,
     protocol::ErasedOp,
+    transport::Clock,
     wire::SessionToken,
 };
 use chinwag_proto::{
@@ -95,12 +96,12 @@ enum Acknowledged {
     Unverified(SessionToken),
 }
 
-/// A queued update, with the wall-clock time and the client's dependencies at the moment of posting.
+/// A queued update, with the task's monotonic time and the client's dependencies at the moment of posting.
 #[derive(Clone)]
 struct Posted {
     id: RequestId,
     op: ErasedOp,
-    time_ms: u64,
+    posted_at: Duration,
     context: CausalContext,
 }
 
@@ -159,12 +160,7 @@ impl BackgroundSender {
 
     /// Queues an update that depends on everything that the session has seen. Returns the operation if the
     /// queue is full, or if the session is lost or has a session token that no replica has verified yet.
-    pub fn post(
-        &mut self,
-        session: &mut Session,
-        op: ErasedOp,
-        time_ms: u64,
-    ) -> Result<RequestId, ErasedOp> {
+    pub fn post(&mut self, session: &mut Session, op: ErasedOp) -> Result<RequestId, ErasedOp> {
         let mut state = self.shared.lock();
         if state.queue.len() >= POSTED_MAX || state.is_lost || self.is_outdated(session) {
             return Err(op);
@@ -178,7 +174,8 @@ impl BackgroundSender {
         state.timeout = session.timeout();
         let id = self.next;
         self.next.serial.number += 1;
-        state.queue.push_back(Posted { id, op, time_ms, context });
+        let posted_at = self.shared.driver.lock().connection.clock.now();
+        state.queue.push_back(Posted { id, op, posted_at, context });
         drop(state);
 
         self.shared.queued.notify_one();
@@ -289,9 +286,9 @@ impl Shared {
     }
 
     /// Retries the first update of the queue until it is stored or permanently refused.
-    async fn send(&self, Posted { id, op, time_ms, context }: Posted) {
+    async fn send(&self, Posted { id, op, posted_at, context }: Posted) {
         self.driver.lock().connection.session.send_for(&context);
-        let result = self.driver.execute(Operation::Persistent(op), Some(time_ms)).await;
+        let result = self.driver.execute(Operation::Persistent(op), Some(posted_at)).await;
         if matches!(result, Err(ClientError::SessionLost { .. })) {
             return self.on_session_lost();
         }

@@ -272,11 +272,12 @@ impl<T: Transport, C: Clock> Connection<T, C> {
 
     /// Submits an operation without waiting for its result.
     ///
-    /// `time_ms` is the wall-clock time at which the application requested the operation. `None` means now.
+    /// `posted_at` is when the application requested the operation, on the connection's clock.
+    /// `None` means now.
     pub(super) fn submit(
         &mut self,
         operation: Operation,
-        time_ms: Option<u64>,
+        posted_at: Option<Duration>,
     ) -> Result<OperationId, ClientError> {
         // Drain old messages first, because a stale status may come from a cluster that has since been
         // deleted.
@@ -285,7 +286,7 @@ impl<T: Transport, C: Clock> Connection<T, C> {
             self.drain_inbox();
         }
 
-        self.session.set_time(self.clock.now(), self.clock.time_ms(), time_ms);
+        self.session.set_time(self.clock.now(), self.clock.time_ms(), posted_at);
         let is_refusable =
             reads_statuses || matches!(operation, Operation::Update(_) | Operation::Query(_));
         let id = self.session.submit(self.clock.now(), operation)?;

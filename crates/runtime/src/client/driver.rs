@@ -73,10 +73,15 @@ impl Driver {
 
     /// Runs an operation. Dropping the future cancels it.
     ///
-    /// `time_ms` is the wall-clock time at which the application requested the operation. `None` means now.
-    pub async fn execute(&self, operation: Operation, time_ms: Option<u64>) -> OperationResult {
+    /// `posted_at` is when the application requested the operation, on the connection's clock.
+    /// `None` means now.
+    pub async fn execute(
+        &self,
+        operation: Operation,
+        posted_at: Option<Duration>,
+    ) -> OperationResult {
         let (caller, result) = oneshot::channel();
-        let id = self.lock().submit(operation, time_ms, caller)?;
+        let id = self.lock().submit(operation, posted_at, caller)?;
 
         let mut call = Call { driver: self, id, result };
         (&mut call.result).await.expect("each operation ends with a result")
@@ -106,14 +111,14 @@ impl State {
     fn submit(
         &mut self,
         operation: Operation,
-        time_ms: Option<u64>,
+        posted_at: Option<Duration>,
         caller: oneshot::Sender<OperationResult>,
     ) -> Result<OperationId, ClientError> {
         if self.is_stopped {
             return Err(ClientError::Stopped);
         }
 
-        let submitted = self.connection.submit(operation, time_ms);
+        let submitted = self.connection.submit(operation, posted_at);
         if let Ok(id) = submitted {
             self.callers.insert(id, caller);
         }
