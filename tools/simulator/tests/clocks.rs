@@ -10,11 +10,11 @@ use chinwag_node::{
     client::{ClientError, ClientSetup, Session},
     protocol::{ErasedQuery, Message},
     replica::Subscription,
-    wire::{Cause, Packet, Since},
+    wire::{Cause, Packet, Relay, Since},
 };
 use chinwag_proto::{
     Refusal, Sender,
-    causal::{ReplicaId, RequestId, Timestamp, Update},
+    causal::{ClientId, ReplicaId, RequestId, Timestamp, Update},
     service::Service,
 };
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
@@ -23,6 +23,7 @@ use std::{assert_matches, task::Waker, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_MS: i64 = 3_600_000;
+const CLIENT: Sender = Sender::FrontEnd(ClientId(9));
 
 struct Site(SharedCluster<Store>);
 
@@ -486,6 +487,25 @@ fn member_that_wakes_shortens_no_value_and_serves_no_expired_one() {
 
     assert_ne!(old, Some(true));
     assert_eq!(site.stored("login"), [true; 3]);
+}
+
+#[test]
+fn relayed_status_has_no_time_just_after_a_jump() {
+    let site = Site::new();
+    let has_time = || {
+        site.0.send(CLIENT, 1, &Packet::Relay(Relay::FromClient { peer: ReplicaId(0), round: 0 }));
+        site.0.pass(SECOND / 10);
+        site.0.take_replies().iter().find_map(|reply| match reply {
+            Packet::Relay(Relay::ToClient { status, .. }) => Some(status.time_ms.is_some()),
+            _ => None,
+        })
+    };
+    let before = has_time();
+
+    site.0.watch().borrow_mut().loses = |_, _, packet| matches!(packet, Packet::HeartbeatReply(_));
+    site.0.cluster().nodes[0].clock_error_ms = HOUR_MS;
+
+    assert_eq!([before, has_time()], [Some(true), Some(false)]);
 }
 
 /// The clock of a simulated client shows the year 1970.
