@@ -7,9 +7,10 @@ use chinwag_harness::{
 };
 use chinwag_model_catalogue::store::{texts, write};
 use chinwag_node::{
-    client::{ClientError, ClientSetup, Session},
+    client::{ClientError, ClientSetup, Route, Session},
     protocol::{ErasedQuery, Message},
     replica::Subscription,
+    transport::Clock,
     wire::{Cause, Packet, Relay, Since},
 };
 use chinwag_proto::{
@@ -19,7 +20,7 @@ use chinwag_proto::{
 };
 use chinwag_service::store::{Page, Store, StoreAnswer, StoreOp, StoreQuery};
 use chinwag_simulator::{machine::Node, plan::STORE};
-use std::{assert_matches, task::Waker, time::Duration};
+use std::{assert_matches, cell::Cell, rc::Rc, task::Waker, time::Duration};
 
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_MS: i64 = 3_600_000;
@@ -104,8 +105,38 @@ impl Site {
         self.0.restart_on(3, Default::default());
     }
 
+    /// Asks rm0 for its status. Returns the error of its time in whole seconds, and how long it has taken.
+    fn time_of_status(&self) -> (u64, Duration) {
+        let asked_at = self.0.now();
+        self.0.send(CLIENT, 0, &Packet::StatusRequest { round: 0, hurries_gossip: false });
+
+        loop {
+            self.0.pass(SECOND / 1_000);
+            let waited = self.0.now() - asked_at;
+            if let [Packet::Status(_, status)] = &self.0.take_replies()[..] {
+                let cluster = self.0.cluster();
+                let right_ms = cluster.nodes[1].time_of_day_ms(cluster.now);
+                return ((status.time_ms.unwrap().abs_diff(right_ms) + 500) / 1_000, waited);
+            }
+            assert!(waited < 5 * SECOND, "no status");
+        }
+    }
+
     fn stored(&self, key: &str) -> [bool; 3] {
         [0, 1, 2].map(|replica| !texts(&self.0.value(replica), key).is_empty())
+    }
+}
+
+/// The clock of a client, whose time of day a test can set ahead by some milliseconds.
+struct ClientClock(SharedCluster<Store>, Rc<Cell<u64>>);
+
+impl Clock for ClientClock {
+    fn now(&self) -> Duration {
+        self.0.now()
+    }
+
+    fn time_ms(&self) -> u64 {
+        self.0.time_ms() + self.1.get()
     }
 }
 
@@ -489,6 +520,119 @@ fn member_that_wakes_shortens_no_value_and_serves_no_expired_one() {
     assert_eq!(site.stored("login"), [true; 3]);
 }
 
+/// The query waits at the member, which therefore handles it before any timer.
+#[test]
+fn first_query_after_a_pause_reads_nothing_expired() {
+    for is_asleep in [false, true] {
+        let site = Site::new();
+        site.write("code", 10);
+        site.0.pass(SECOND + SECOND / 20);
+        let now = site.0.cluster().now;
+        site.0.cluster().nodes[0].idle_until = now + 35_000_000;
+        if is_asleep {
+            site.0.cluster().nodes[0].sleep(now, now + 35_000_000);
+        }
+        site.0.isolate(&[0]);
+        site.0.pass(34 * SECOND);
+
+        let id = RequestId::in_model(9, 0);
+        let query = ErasedQuery::new::<Store>(StoreQuery::Lookup("code".into()));
+        let query = Message::Query { id, prev: Timestamp::zero(3), query };
+        site.0.send(CLIENT, 0, &Packet::Message(query));
+        site.0.pass(2 * SECOND);
+
+        match site.0.take_replies().pop() {
+            Some(Packet::Message(Message::Refused { .. })) if is_asleep => {}
+            Some(Packet::Message(Message::QueryReply { answer, .. })) => {
+                assert_eq!(answer.into_typed::<Store>(), StoreAnswer::Values(Vec::new()));
+            }
+            other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn status_after_a_jump_waits_one_round_trip() {
+    let site = Site::new();
+    site.0.set_peer_delay(3, 100);
+
+    // A regular heartbeat cannot be due at each of these jumps.
+    for error_ms in [HOUR_MS, 2 * HOUR_MS, 3 * HOUR_MS] {
+        site.0.pass(SECOND / 2);
+        site.0.cluster().nodes[0].clock_error_ms = error_ms;
+
+        let (error_s, waited) = site.time_of_status();
+
+        assert_eq!((error_s, waited.as_millis() / 100), (0, 2));
+    }
+}
+
+#[test]
+fn status_waits_one_second_for_silent_peers() {
+    let site = Site::new();
+    site.0.isolate(&[0]);
+    site.0.cluster().nodes[0].clock_error_ms = HOUR_MS;
+
+    let (error_s, waited) = site.time_of_status();
+
+    assert_eq!((error_s, waited.as_millis() / 10), (3_600, 100));
+}
+
+#[test]
+fn member_withholds_a_limited_number_of_statuses() {
+    let site = Site::new();
+    site.0.isolate(&[0]);
+    site.0.cluster().nodes[0].clock_error_ms = HOUR_MS;
+
+    let replies = [0..4_095, 4_095..4_096].map(|rounds| {
+        for round in rounds {
+            site.0.send(CLIENT, 0, &Packet::StatusRequest { round, hurries_gossip: false });
+        }
+        site.0.pass(SECOND / 4);
+        site.0.take_replies().len()
+    });
+
+    assert_eq!(replies, [0, 4_096]);
+}
+
+/// Released members count each such request as a dropped message, which raises an alert.
+#[test]
+fn only_members_whose_clocks_differ_send_clock_requests() {
+    let site = Site::new();
+    let traffic = site.0.watch();
+
+    let has_asked = [0, HOUR_MS].map(|error_ms| {
+        site.0.cluster().nodes[0].clock_error_ms = error_ms;
+        site.0.pass(5 * SECOND);
+        !traffic.borrow().senders(|packet| matches!(packet, Packet::ClockRequest { .. })).is_empty()
+    });
+
+    assert_eq!(has_asked, [false, true]);
+}
+
+/// While gossip is acknowledged, no regular heartbeat reads a clock for 30 s.
+#[test]
+fn busy_members_read_a_clock_that_has_jumped() {
+    let site = Site::new();
+    let mut clients = [0, 1, 2].map(|member| site.0.client_of(member, SECOND));
+    let mut work = |steps| {
+        for _ in 0..steps {
+            for client in &mut clients {
+                client.update(write("price", "3", None)).unwrap();
+            }
+            site.0.pass(SECOND / 4);
+        }
+    };
+    work(12);
+    let traffic = site.0.watch();
+
+    site.0.cluster().nodes[0].clock_error_ms = HOUR_MS;
+    work(2);
+
+    let senders = traffic.borrow().senders(|packet| matches!(packet, Packet::ClockRequest { .. }));
+    assert!(senders.contains(&1) && senders.contains(&2), "{senders:?}");
+}
+
 #[test]
 fn relayed_status_has_no_time_just_after_a_jump() {
     let site = Site::new();
@@ -522,6 +666,48 @@ fn client_that_never_catches_up_asks_for_the_time() {
     assert_eq!(site.stored("notice"), [true; 3]);
 }
 
+#[test]
+fn client_asks_for_the_time_only_if_it_may_be_wrong() {
+    let site = Site::new();
+    let (setup, socket) = site.0.socket(0);
+    let setup = ClientSetup { builds_on_latest: false, replaces_latest: false, ..setup };
+    let ahead_ms = Rc::new(Cell::new(0));
+    let clock = ClientClock(site.0.clone(), Rc::clone(&ahead_ms));
+    let mut client = TypedConnection::<Store, _, _>::new(setup, socket, clock);
+    // A client that has a choice also asks for statuses to measure the replicas.
+    client.set_route(Route::Only(ReplicaId(0)));
+    client.update(write("notice", "here", Some(5_000))).unwrap();
+
+    for jump in 1..=2 {
+        ahead_ms.set(jump * HOUR_MS as u64);
+        let has_asked = [None, Some(5_000), Some(5_000)].map(|ttl_ms| {
+            site.0.sent();
+            client.update(write("notice", "here", ttl_ms)).unwrap();
+            let [_, _, status_requests] = site.0.sent();
+            status_requests != [0; 3]
+        });
+        site.0.pass(6 * SECOND);
+
+        assert_eq!((has_asked, site.stored("notice")), ([false, true, false], [false; 3]));
+    }
+}
+
+/// The sessions of an HTTP server share their catch-ups, which may have reached only a read replica.
+#[test]
+fn session_adopts_no_local_time_of_another_one() {
+    let cluster = SharedCluster::<Store>::starting(3);
+    let [mut first, mut second] = [9_000, 5_000].map(|time_ms| {
+        let mut session = Session::new(cluster.socket(0).0, Timestamp::zero(3));
+        session.set_time(SECOND, time_ms, None);
+        session.restart(SECOND, ClientId(time_ms));
+        session
+    });
+
+    second.adopt_catch_up(SECOND, &first.delegate().unwrap());
+
+    assert_eq!(second.freeze_time(SECOND), 5_000);
+}
+
 /// The API of a read replica may never hear a member, but Django and Express cannot read without a time.
 #[test]
 fn token_has_the_local_time_until_a_member_answers() {
@@ -547,6 +733,19 @@ fn member_refuses_overdue_values_if_no_clock_is_good() {
         Err(ClientError::Unavailable { cause: Cause::Overdue, refusal: Refusal::Overloaded, .. })
     );
     assert!(site.stored("login")[0]);
+}
+
+#[test]
+fn clock_of_a_lost_peer_delays_no_new_value() {
+    let site = Site::new();
+    site.disagree_after_downtime();
+    site.0.isolate(&[0]);
+    site.0.pass(10 * SECOND);
+
+    site.write("short", 5);
+    site.0.pass(7 * SECOND);
+
+    assert!(!site.stored("short")[0]);
 }
 
 #[test]
