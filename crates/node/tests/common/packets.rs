@@ -6,10 +6,10 @@ use chinwag_node::{
         Proposal, ServiceVTable, Update,
     },
     wire::{
-        COUNT_MAX, CaptureState, Chunk, ChunkRequest, ClusterId, Codec, ConfigurationReply,
-        ConfigurationRequest, Conflict, Divergence, ExportRequest, ExportStep, InstanceId,
-        LinkError, LostPeer, NameProbe, NoDigest, Packet, PanicReport, PeerLink, PeerReport, Poll,
-        Rejection, Status, TRANSFER_ID_BYTES, ValueReport, Versions,
+        COUNT_MAX, CaptureState, Chunk, ChunkRequest, ClockReading, ClusterId, Codec,
+        ConfigurationReply, ConfigurationRequest, Conflict, Divergence, ExportRequest, ExportStep,
+        InstanceId, LinkError, LostPeer, NameProbe, NoDigest, Packet, PanicReport, PeerLink,
+        PeerReport, Poll, Rejection, Status, TRANSFER_ID_BYTES, ValueReport, Versions,
     },
 };
 use chinwag_proto::{
@@ -24,7 +24,7 @@ use chinwag_proto::{
 };
 use chinwag_service::store::{Store, StoreAnswer, StoreOp, StoreQuery, StoreValue};
 use proptest::{collection::vec, prelude::*};
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 pub const MEMBERSHIP: Membership = Membership::new(3);
 
@@ -306,6 +306,13 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         }),
     ];
 
+    let clock = prop_oneof![
+        any::<Duration>().prop_map(|sent_at| Packet::ClockRequest { sent_at }),
+        any::<(Duration, u64, bool)>().prop_map(|(asked_at, time_ms, is_good)| {
+            Packet::ClockReply { reading: ClockReading { asked_at, time_ms }, is_good }
+        }),
+    ];
+
     let misc = prop_oneof![
         chunk_request().prop_map(Packet::SnapshotRequest),
         chunk().prop_map(Packet::SnapshotChunk),
@@ -348,8 +355,8 @@ pub fn from_replica() -> impl Strategy<Value = Packet> {
         }),
     ];
 
-    prop_oneof![5 => message.prop_map(Packet::Message).boxed(), 1 => status, 1 => heartbeat, 1 => misc]
-        .boxed()
+    let message = message.prop_map(Packet::Message).boxed();
+    prop_oneof![5 => message, 1 => status, 1 => heartbeat, 1 => clock, 1 => misc].boxed()
 }
 
 fn instance() -> impl Strategy<Value = InstanceId> {
