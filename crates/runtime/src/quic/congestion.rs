@@ -340,6 +340,40 @@ mod tests {
     }
 
     #[test]
+    fn calm_connection_keeps_a_large_window() {
+        let mut sender = Sender::after_losses();
+        // Only this can raise the window here, which is at least two datagrams.
+        sender.controller.on_mtu_update(9_000);
+
+        sender.now += 10 * ROUND_TRIP;
+
+        assert_eq!(sender.send(), 18_000);
+    }
+
+    #[test]
+    fn restored_controller_knows_the_size_of_datagrams() {
+        let mut sender = Sender::after_losses();
+        sender.controller.on_mtu_update(1_400);
+        sender.now += 10 * ROUND_TRIP;
+
+        for _ in 0..10 {
+            sender.lose();
+        }
+
+        assert_eq!(sender.send(), 2_800);
+    }
+
+    #[test]
+    fn short_path_is_not_calm_between_two_bursts() {
+        let mut sender = Sender::after_losses();
+        sender.controller.note_ack(sender.now, sender.now, true, Duration::from_micros(100));
+
+        sender.now += ROUND_TRIP_MIN;
+
+        assert_eq!(sender.send(), 2_400);
+    }
+
+    #[test]
     fn restored_window_shrinks_at_the_next_loss() {
         let mut sender = Sender::after_losses();
         sender.now += 10 * ROUND_TRIP;
