@@ -1129,6 +1129,70 @@ fn overdue_keys_beyond_the_memory_limit_share_their_counts() {
     );
 }
 
+/// Each step counts so few rows that the counts mostly end among those with the same deadline.
+#[test]
+fn unfinished_counts_follow_any_writes() {
+    let mut random = Xoshiro256PlusPlus::seed_from_u64(0);
+    let mut index = CountedDeadlines::<String>::default();
+    let mut rows = BTreeMap::<String, BTreeSet<u64>>::new();
+
+    for step in 0..2_000 {
+        let key = name(random.random_range(0..8));
+        let after = (1..4).filter(|_| random.random_ratio(1, 3)).collect();
+        index.replace(&key, rows.entry(key.clone()).or_default(), &after);
+        rows.insert(key, after);
+        if step % 100 == 0 {
+            index.clear();
+            rows.clear();
+        }
+
+        let now_ms = random.random_range(0..4);
+        index.count(now_ms, random.random_range(0..4));
+        for key in (0..8).map(name) {
+            let is_overdue = rows.get(&key).is_some_and(|all| all.range(..=now_ms).count() > 0);
+            assert_ne!(index.has_overdue(Keys::One(&key), now_ms), Some(!is_overdue), "{step}");
+        }
+    }
+}
+
+#[test]
+fn counts_are_shared_only_while_the_memory_is_full() {
+    let long_key = |number: u64| format!("{number:016000}");
+    let (none, overdue) = (BTreeSet::new(), BTreeSet::from([1]));
+    let mut index = CountedDeadlines::<String>::default();
+    index.count(1, 0);
+    let first = long_key(1);
+
+    for key in (1..400).map(long_key) {
+        index.replace(&key, &none, &overdue);
+    }
+    let mut beginnings = (0..first.len()).map(|len| Keys::One(&first[..len]));
+    assert!(beginnings.all(|key| index.has_overdue(key, 1) != Some(true)));
+    assert_eq!(index.has_overdue(Keys::Prefix(&long_key(0)), 1), None);
+
+    for key in (1..400).map(long_key) {
+        index.replace(&key, &overdue, &none);
+    }
+    index.replace(&first, &none, &overdue);
+    for key in (2..400).map(long_key) {
+        index.replace(&key, &none, &overdue);
+        index.replace(&key, &overdue, &none);
+    }
+    assert_eq!(index.has_overdue(Keys::One(&first), 1), Some(true));
+}
+
+#[test]
+fn pages_read_overdue_values_that_are_not_counted_yet() {
+    let store = filled(5_002, |number| match number {
+        ..=5_001 => expiring(push(number), 1),
+        _ => expiring(moved(push(number), "last"), 2),
+    });
+
+    for query in queries_of("last") {
+        assert!(store.clone().reads_overdue(&query, 2), "{query:?}");
+    }
+}
+
 #[test]
 fn subscriber_reads_overdue_values_beyond_its_first_page() {
     let store = filled(1_500, |number| StoreOp::Write {
