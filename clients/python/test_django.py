@@ -574,6 +574,36 @@ class ClockTests(SimpleTestCase):
         with members_ahead(601):
             self.assertIsNone(cache.get("code"))
 
+    def test_worker_that_has_slept_prolongs_a_session_fully(self) -> None:
+        session = SessionStore(self.saved_session(60))
+        wake_from_sleep()
+
+        session.set_expiry(timedelta(minutes=10))
+
+        self.assertAlmostEqual(session.get_expiry_age(), 600, delta=60)
+
+    def test_wrong_worker_leaves_a_lasting_tombstone(self) -> None:
+        cache.set("code", 1, 600)
+
+        with partition(), worker_ahead(-7200):
+            cache.delete("code")
+            caches["there"].touch("code", 600)
+
+        self.assertIsNone(cache.get("code"))
+
+    def test_timeout_of_zero_ends_for_a_member_that_is_behind(self) -> None:
+        with simulated_time():
+            cache.set("code", 1, 0)
+
+            with mock.patch.object(MembersClock, "now", return_value=members_clock().now() - 1.9):
+                self.assertIsNone(cache.get("code"))
+
+    def test_tokens_without_a_time_are_an_error(self) -> None:
+        new = Cache(HERE, {"OPTIONS": {"timeout": 62}})
+
+        with mock.patch("chinwag._members_clock.parse_time", return_value=(0, False)):
+            self.assertRaisesMessage(chinwag.Error, "no session token with a time", new.get, "price")
+
     def test_new_worker_asks_before_its_first_write(self) -> None:
         new = Cache(HERE, {"OPTIONS": {"timeout": 61}})
 
@@ -614,6 +644,17 @@ class ClockTests(SimpleTestCase):
         clock.on_token(early, sent_at=1, arrived_at=61, had_tokens=True)
 
         self.assertEqual((clock.offset, clock.is_in_doubt), (7, False))
+
+    def test_clock_follows_a_drift_and_a_step_back(self) -> None:
+        # These tokens have the time 9,000 ms, and only the second one is for an update.
+        of_query, for_update = (f"cw{flags}{'00' * 32}a8460300" for flags in ("45", "c5"))
+        clock, offsets = MembersClock(), []
+
+        for token, sent_at, arrived_at in [(for_update, 2, 2), (of_query, 2.5, 2.5), (for_update, 5, 6)]:
+            clock.on_token(token, sent_at, arrived_at, had_tokens=True)
+            offsets.append(round(clock.offset, 2))
+
+        self.assertEqual(offsets, [7, 6.51, 3])
 
 
 class CacheTests(SimpleTestCase):

@@ -467,9 +467,7 @@ test("a worker that has slept sets and checks right deadlines", async ({ mock })
   const [page, ann] = [await site(client), {}];
   // The monotonic clock misses the hour that has passed since the last token.
   const wake = () => {
-    const ms = (Date.now() - HOUR_MS).toString(2).padStart(42, "0");
-    const groups = (ms.match(/.{7}/g) ?? []).map((bits, index) => Number.parseInt(bits, 2) + (index && 0x80));
-    const token = `cwc5${"00".repeat(32)}${Buffer.from(groups.reverse()).toString("hex")}`;
+    const token = tokenAt(Date.now() - HOUR_MS, "c5");
     const at = 1000 * process.uptime();
     Reflect.get(client, "clock").onToken(token, at, at, false);
   };
@@ -481,6 +479,58 @@ test("a worker that has slept sets and checks right deadlines", async ({ mock })
   aheadMs.members = 601_000;
 
   assert.deepEqual([...names, await page(ann)], ["Ann", "nobody", "nobody"]);
+});
+
+/** Returns a token with this time. `flags` is its first byte. */
+function tokenAt(timeMs: number, flags: string): string {
+  const bits = timeMs.toString(2).padStart(42, "0");
+  const groups = (bits.match(/.{7}/g) ?? []).map(
+    (group, index) => Number.parseInt(group, 2) + (index && 0x80),
+  );
+  return `cw${flags}${"00".repeat(32)}${Buffer.from(groups.reverse()).toString("hex")}`;
+}
+
+test("only a fresh time from a member sets the clock", () => {
+  const clock = Reflect.get(new Client(urls[0]), "clock");
+  const responses: [string, number, number][] = [
+    [tokenAt(9_000, "c5"), 2_000, 2_000],
+    // These are slow, overtaken, and without a time.
+    [tokenAt(9_000, "c5"), 2_000, 60_000],
+    [tokenAt(5_000, "c5"), 1_000, 61_000],
+    [tokenAt(0, "05"), 3_000, 3_000],
+    // A gateway can have put its own time into the token of a query.
+    [tokenAt(90_000, "45"), 4_000, 4_000],
+  ];
+
+  const states = responses.map((response) => {
+    clock.onToken(...response, true);
+    return [clock.offsetMs, clock.isInDoubt];
+  });
+
+  assert.deepEqual(states, [...Array(4).fill([7_000, false]), [7_000, true]]);
+});
+
+test("the own clock of a gateway ends no session", async ({ mock }) => {
+  const client = new Client(urls[0]);
+  const [page, ann] = [await site(client), {}];
+  await page(ann, "?name=Ann");
+  const clock = Reflect.get(client, "clock");
+  const { onToken } = clock;
+  const withWrongTime = (_: string, ...others: unknown[]) =>
+    onToken.call(clock, tokenAt(Date.now() + HOUR_MS, "45"), ...others);
+
+  mock.method(clock, "onToken", withWrongTime, { times: 1 });
+
+  assert.deepEqual([await page(ann), clock.isInDoubt], ["Ann", false]);
+});
+
+test("tokens without a time are an error", async ({ mock }) => {
+  const [client, ann] = [new Client(urls[0]), await login()];
+  mock.method(Reflect.get(client, "clock"), "onToken", () => {});
+  const [page, failed] = [await site(client), once(events, "failed")];
+
+  assert.equal(await page(ann), 500);
+  assert.match((await failed)[0].message, /no session token with a time/);
 });
 
 test("the time costs no request", async ({ mock }) => {
