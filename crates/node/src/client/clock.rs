@@ -4,6 +4,7 @@
 //! because the members check their clocks against each other. An update that may set a deadline waits until
 //! a member has reported its time. Other updates use the unchecked local clock until then.
 
+use super::directory::Contact;
 use crate::transport::TimeOfDay;
 use std::time::Duration;
 
@@ -11,14 +12,20 @@ use std::time::Duration;
 /// session's time moves backwards only for a larger difference.
 const JITTER_MS: u64 = 250;
 
+/// How long a session relies on a member's time. Its own monotonic clock drifts meanwhile, and the member may
+/// have corrected its time.
+const READING_LIFETIME: Duration = Duration::from_secs(30);
+
 /// The latest readings of the local wall clock and of a member's, each advanced by the monotonic clock.
 #[derive(Default)]
 pub(super) struct SessionClock {
     local: Option<TimeOfDay>,
     /// The time from the latest status reply of a member.
     members: Option<TimeOfDay>,
-    /// Whether the local clock has jumped ahead since that reply.
-    may_have_slept: bool,
+    /// Until when that time needs no new reply. A jump of the local clock ends this early.
+    valid_until: Duration,
+    /// The sender of that reply, if it had a quorum with which to compare its clock.
+    checked_source: Option<Contact>,
     /// The uptime at which the program created the next update, if it was queued before its submission.
     posted_at: Option<Duration>,
     /// The time that all updates carry, whenever they are sent.
@@ -37,7 +44,7 @@ impl SessionClock {
             let slept_ms = time_ms.saturating_sub(local.at(now));
             if slept_ms > JITTER_MS {
                 *members = TimeOfDay::new(now, members.at(now).saturating_add(slept_ms));
-                self.may_have_slept = true;
+                self.valid_until = Duration::ZERO;
             }
         }
 
@@ -45,14 +52,21 @@ impl SessionClock {
         self.posted_at = posted_at;
     }
 
-    /// Returns whether a member has reported its time since the local clock last jumped ahead.
-    pub fn follows_members(&self) -> bool {
-        self.members.is_some() && !self.may_have_slept
+    /// Returns whether a member has reported its time recently, and the local clock has not jumped since.
+    pub fn follows_members(&self, now: Duration) -> bool {
+        now < self.valid_until
     }
 
-    /// Follows the time in a member's status that has just arrived.
-    pub fn on_status(&mut self, now: Duration, time_ms: u64) {
-        self.may_have_slept = false;
+    /// Returns whether the time is from a member with a quorum, other than this one.
+    pub fn has_checked_source_besides(&self, member: Contact) -> bool {
+        self.checked_source.is_some_and(|source| source != member)
+    }
+
+    /// Follows the time in a member's status that has just arrived. `checked_source` is that member, if it
+    /// has a quorum.
+    pub fn on_status(&mut self, now: Duration, time_ms: u64, checked_source: Option<Contact>) {
+        self.valid_until = now + READING_LIFETIME;
+        self.checked_source = checked_source;
         if let Some(members) = self.members {
             // A status that was longer on its way than the previous one shows a slightly earlier time.
             // Following it would move the session's time backwards.
@@ -95,12 +109,22 @@ mod tests {
     fn time_of_the_members_passes_during_a_sleep() {
         let mut clock = SessionClock::default();
         clock.set_local_time(Duration::ZERO, 0, None);
-        clock.on_status(Duration::ZERO, 500_000);
+        clock.on_status(Duration::ZERO, 500_000, None);
 
         let now = Duration::from_secs(1);
         clock.set_local_time(now, 60_000, None);
 
-        assert_eq!((clock.time_ms(now), clock.follows_members()), (560_000, false));
+        assert_eq!((clock.time_ms(now), clock.follows_members(now)), (560_000, false));
+    }
+
+    #[test]
+    fn old_time_of_a_member_needs_a_new_status() {
+        let mut clock = SessionClock::default();
+
+        clock.on_status(Duration::ZERO, 500_000, None);
+
+        let follows = [29, 31].map(|seconds| clock.follows_members(Duration::from_secs(seconds)));
+        assert_eq!(follows, [true, false]);
     }
 
     #[test]
@@ -110,7 +134,7 @@ mod tests {
         clock.set_local_time(posted_at, 1_000, None);
 
         clock.set_local_time(now, 400_000, Some(posted_at));
-        clock.on_status(now, 500_000);
+        clock.on_status(now, 500_000, None);
 
         assert_eq!(clock.time_ms(now), 497_000);
     }

@@ -606,7 +606,7 @@ impl Session {
     pub fn adopt_catch_up(&mut self, now: Duration, context: &CausalContext) {
         self.adopt(context);
         if let Some(time_ms) = context.time_ms {
-            self.clock.on_status(now, time_ms);
+            self.clock.on_status(now, time_ms, None);
         }
     }
 
@@ -1126,14 +1126,17 @@ impl Session {
         // arbitrarily old. It tells neither the time nor the replica's response time.
         let arrived_at = if self.open_count() > 0 { Some(now) } else { None };
         let is_fresh = arrived_at.is_some() && self.replicas.is_current_round(round);
-        // A recovering member has not yet compared its clock with those of its peers, so we use its time only
-        // if we have no other member's.
-        let prefers_own_time = status.recovering && self.clock.follows_members();
+        // A member that is recovering or cut off may not have compared its clock with those of its peers, so
+        // we use its time only if we have no better one.
+        let has_quorum = self.replicas.has_quorum(&status);
+        let is_inferior =
+            status.recovering || (!has_quorum && self.clock.has_checked_source_besides(replica));
+        let prefers_own_time = is_inferior && self.clock.follows_members(now);
         if is_fresh
             && !prefers_own_time
             && let Some(time_ms) = status.time_ms
         {
-            self.clock.on_status(now, time_ms);
+            self.clock.on_status(now, time_ms, has_quorum.then_some(replica));
         }
 
         let Split { requests, mut cx, .. } = self.split(now);
@@ -1337,7 +1340,7 @@ impl Session {
     /// Splits the session into parts that can be borrowed independently. Also refreshes the time that new
     /// updates will carry, because every update is created through the result.
     fn split(&mut self, now: Duration) -> Split<'_> {
-        self.requests.set_time(self.clock.time_ms(now), self.clock.follows_members());
+        self.requests.set_time(self.clock.time_ms(now), self.clock.follows_members(now));
 
         let Self { setup, requests, replicas, subscription, verifier, outbox, .. } = self;
         let cx = SessionParts { now, setup, replicas, verifier, outbox };
