@@ -49,6 +49,7 @@ main() {
   [[ -n $quick ]] || run_scenarios
 
   start_django_tests
+  [[ -n $released ]] || start_recipe_tests
   start_cluster
   test_book
   test_javascript
@@ -294,6 +295,22 @@ start_django_tests() {
     start_cluster
     start_test "$python" "$test" "$python_packages/tests" "$CHINWAG" "$cluster_directory" "$url" "$second_url" $half
   done
+}
+
+# Takes the code from the book. These tests also cut links, so they get a cluster of their own.
+start_recipe_tests() {
+  sed -n '/^```python/,/^```$/{/^```/!p}' ../docs/use/recipes.md >"$python_tests/recipes.py"
+  sed -n '/^```js/,/^```$/{/^```/!p}' ../docs/use/recipes.md >"$js/recipes.js"
+  cp typescript/test-recipes.js "$js/"
+
+  start_cluster
+  start_test test_recipes "$CHINWAG" "$cluster_directory" "$url" "$second_url"
+}
+
+test_recipes() {
+  "$python" "$python_tests/test_recipes.py" "$@"
+  # A copy follows its prefix for as long as the process lives.
+  node --test-force-exit "$js/test-recipes.js" "$@"
 }
 
 # Serves a page of the example, without the installation and the cluster of its start.py.

@@ -149,6 +149,7 @@ class Client(_Writes):
     contains = _blocking(AsyncClient.contains)
     get_field = _blocking(AsyncClient.get_field)
     length = _blocking(AsyncClient.length)
+    trim = _blocking(AsyncClient.trim)
     keys = _iterating(AsyncClient.keys)
     scan = _iterating(AsyncClient.scan)
     entries = _iterating(AsyncClient.entries)

@@ -39,10 +39,13 @@ from ._types import (
 )
 from ._update import Update
 from ._watch import ElementsWatch, Subscription, Watch
-from ._writes import UNSET, AsyncWrites, has_ttl, operation
+from ._writes import UNSET, AsyncWrites, has_ttl, operation, removals_of
 
 T = TypeVar("T")
 V = TypeVar("V", bound=str | bytes)
+
+#: The most changes that the store takes in one batch.
+_BATCH_CHANGES_MAX = 1_000
 
 
 class AsyncClient(AsyncWrites):
@@ -194,6 +197,32 @@ class AsyncClient(AsyncWrites):
     async def length(self, key: str, *, fresh: bool = False) -> int:
         """Returns the number of elements of the set, map or list of a key."""
         return int((await self.query({"length": checked("key", key, str)}, fresh=fresh))["length"])
+
+    async def trim(self, key: str, keep: int) -> int:
+        """Removes all but the last `keep` elements of a set, map or list. Returns how many it has removed.
+
+        Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of
+        a partition, can leave more until the next call. After an error, some elements may be gone.
+        """
+        if checked("keep", keep, int) < 0:
+            raise ValueError(f"`keep` must be at least 0, not {keep}")
+
+        session = self._session
+        surplus, removed = await self.length(key) - keep, 0
+        while removed < surplus:
+            page = {"key": key, "limit": min(surplus - removed, _BATCH_CHANGES_MAX)}
+            elements = (await self.query({"elements": page}))["elements"]
+
+            # Another client may have trimmed since `length`. Only the page's own total tells which of its
+            # elements have `keep` later ones.
+            removals = removals_of(key, elements["values"])[: max(0, int(elements["total"]) - keep)]
+            if not removals:
+                break
+
+            session.check()
+            await self.batch(removals)
+            removed += len(removals)
+        return removed
 
     def keys(
         self,

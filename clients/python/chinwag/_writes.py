@@ -106,6 +106,16 @@ def operation(changes: list[Any], conditions: Sequence[Any], context: str, is_ba
     return {"with_context": {**texts(context=context), "changes": changes}}
 
 
+def removals_of(key: str, values: list[Any]) -> list[Change]:
+    """Returns a removal for each element in the JSON values of a page, in their order."""
+    removals: list[Change] = []
+    for value in values:
+        removals += ({"remove": {"key": key, "element": element}} for element in value.get("set", ()))
+        removals += ({"delete_field": {"key": key, "field": field}} for field in value.get("map", ()))
+        removals += ({"pull": {"key": key, "place": place}} for place, _ in value.get("list", ()))
+    return removals
+
+
 def has_ttl(changes: list[Any]) -> bool:
     for change in changes:
         for fields in change.values():

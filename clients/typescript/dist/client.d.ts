@@ -46,6 +46,13 @@ export declare class Client {
     getField(key: string, field: string, options?: ReadOptions): Promise<string | undefined>;
     /** Returns the number of elements of the set, map or list of a key. */
     length(key: string, options?: ReadOptions): Promise<number>;
+    /**
+     * Removes all but the last `keep` elements of a set, map or list, and returns how many it has removed.
+     *
+     * Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of a
+     * partition, can leave more until the next call. After an error, some elements may be gone.
+     */
+    trim(key: string, keep: number): Promise<number>;
     /** Yields the keys that begin with `prefix`, which can be empty, without reading their values. */
     keys(prefix: string, options?: PageOptions): Pages<string>;
     /** Yields the keys that begin with `prefix`, which can be empty, with their values and versions. */

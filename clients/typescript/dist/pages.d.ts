@@ -22,7 +22,7 @@ export interface Page<T> {
     /** The `after` of the next page, or null if this is the last one. */
     next: unknown;
 }
-type ElementsAnswer = {
+export type ElementsAnswer = {
     elements: {
         values: RawValue[];
         total: string;
@@ -69,4 +69,3 @@ export declare function pageOfParts(result: QueryResult<{
         next: unknown;
     };
 }>): Page<Part>;
-export {};

@@ -1,4 +1,6 @@
 import type { Change, Condition, ExpiryOptions, Item, Part, PutOptions, Value } from "./types.js";
+/** The most changes that the store takes in one batch. */
+export declare const BATCH_CHANGES_MAX = 1000;
 /** A value in the JSON of the API. */
 export type RawValue = Omit<Value, "bytes"> & {
     bytes?: string;
@@ -44,6 +46,8 @@ export declare function blobOf(value: string | Uint8Array): {
     bytes: Uint8Array;
 };
 export declare function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOptions): Condition[];
+/** Returns a removal for each element in the values of a page, in the store's order. */
+export declare function removalsOf(key: string, values: RawValue[]): Change[];
 export declare function decodeItem({ key, values, version, ttl_ms }: RawItem): Item;
 export declare function decodePart({ key, value, ttl_ms, expires_ms }: RawPart): Part;
 export declare function decodeValue(value: RawValue): Value;

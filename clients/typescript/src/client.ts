@@ -9,6 +9,7 @@ import type { MembersClock } from "./members-clock.js";
 import {
   changesOfPage,
   checkPageOptions,
+  type ElementsAnswer,
   type Page,
   type PagedQuery,
   PageReader,
@@ -23,6 +24,7 @@ import { hasCode, nullIfDeclined } from "./problems.js";
 import { askReplicas, type QueryResult, sendQuery } from "./query.js";
 import { Session } from "./session.js";
 import {
+  BATCH_CHANGES_MAX,
   blobOf,
   conditionsOf,
   decodeItem,
@@ -30,6 +32,7 @@ import {
   putOf,
   type RawItem,
   type RawValue,
+  removalsOf,
   withExpiry,
 } from "./store.js";
 import { closable, follow } from "./subscription.js";
@@ -172,6 +175,34 @@ export class Client {
   async length(key: string, options?: ReadOptions): Promise<number> {
     const { answer } = await this.#ask<{ length: string }>({ length: checkText(key, "key") }, options);
     return Number(answer.length);
+  }
+
+  /**
+   * Removes all but the last `keep` elements of a set, map or list, and returns how many it has removed.
+   *
+   * Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of a
+   * partition, can leave more until the next call. After an error, some elements may be gone.
+   */
+  async trim(key: string, keep: number): Promise<number> {
+    if (!Number.isSafeInteger(keep) || keep < 0) throw invalid("keep", keep, "an integer of at least 0");
+
+    const session = this.#session;
+    const surplus = (await this.length(key)) - keep;
+    let removed = 0;
+    while (removed < surplus) {
+      const limit = Math.min(surplus - removed, BATCH_CHANGES_MAX);
+      const { elements } = (await this.#ask<ElementsAnswer>({ elements: { key, limit } })).answer;
+
+      // Another client may have trimmed since `length`. Only the page's own total tells which of its
+      // elements have `keep` later ones.
+      const removals = removalsOf(key, elements.values).slice(0, Math.max(0, Number(elements.total) - keep));
+      if (!removals.length) break;
+
+      session.throwIfLost();
+      await this.batch(removals);
+      removed += removals.length;
+    }
+    return removed;
   }
 
   /** Yields the keys that begin with `prefix`, which can be empty, without reading their values. */

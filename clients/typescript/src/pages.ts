@@ -27,7 +27,7 @@ export interface Page<T> {
   next: unknown;
 }
 
-type ElementsAnswer = { elements: { values: RawValue[]; total: string; next: string | null } };
+export type ElementsAnswer = { elements: { values: RawValue[]; total: string; next: string | null } };
 
 /** Validates and returns the options of a read in pages. */
 export function checkPageOptions(options: PageOptions): PageOptions {

@@ -3,6 +3,9 @@
 import { checkText, checkTexts, invalid, isPlainObject } from "./arguments.js";
 import type { Change, Condition, ExpiryOptions, Item, Part, PutOptions, Value } from "./types.js";
 
+/** The most changes that the store takes in one batch. */
+export const BATCH_CHANGES_MAX = 1_000;
+
 /** The changes that one replica can accept alone. */
 const CAUSAL_KINDS = new Set([
   "add",
@@ -93,6 +96,22 @@ export function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOptions): 
   if (ifVersion === undefined) return ifAbsent ? [{ absent: key }] : [];
   if (ifAbsent) throw invalid("ifVersion", ifVersion, "left out beside ifAbsent");
   return [{ version: { key, any_of: [ifVersion] } }];
+}
+
+/** Returns a removal for each element in the values of a page, in the store's order. */
+export function removalsOf(key: string, values: RawValue[]): Change[] {
+  return values.flatMap(({ set = [], map = {}, list = [] }) => [
+    ...set.map((element) => ({ remove: { key, element } })),
+    ...sortedFields(map).map((field) => ({ delete_field: { key, field } })),
+    ...list.map(([place]) => ({ pull: { key, place } })),
+  ]);
+}
+
+/** Sorts by UTF-8, as the store does. An object would list the field "9" before "10". */
+function sortedFields(map: Record<string, string>): string[] {
+  const encoder = new TextEncoder();
+  const fields = Object.keys(map).map((name) => ({ name, hex: encoder.encode(name).toHex() }));
+  return fields.sort((one, other) => (one.hex < other.hex ? -1 : 1)).map(({ name }) => name);
 }
 
 export function decodeItem({ key, values, version, ttl_ms }: RawItem): Item {
