@@ -427,7 +427,7 @@ pub const CLUSTERS: &[Cluster] = &[
 ];
 
 /// The models with the most states. `check` searches their compact form, which has the same bounds and the
-/// same verdicts, to leave more time for the programs.
+/// same verdicts, to leave more time for the workloads.
 const LARGEST: [&str; 13] = [
     "reply",
     "overtaking",

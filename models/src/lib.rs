@@ -3,8 +3,8 @@
 //! A model checker visits every state that a small system can reach, and tests properties in each. To learn
 //! how that works with stateright, read these modules in order:
 //!
-//! 1. [`clusters`] describes the small systems: their replicas, requests and faults. [`programs`] makes one
-//!    for every program of the clients up to a size.
+//! 1. [`clusters`] describes the small systems: their replicas, requests and faults. [`workloads`] makes one
+//!    for every workload of the clients up to a size.
 //! 2. [`model`] turns a cluster into stateright's states and actions.
 //! 3. [`properties`] says what must always hold, and [`witnesses`] what must sometimes happen. Yours belong
 //!    in [`own_properties`].
@@ -41,7 +41,6 @@ pub mod judge;
 pub mod memory;
 pub mod model;
 pub mod own_properties;
-pub mod programs;
 pub mod properties;
 pub mod script;
 pub mod search;
@@ -50,6 +49,7 @@ pub mod test_cluster;
 mod transcript;
 pub mod validation;
 pub mod witnesses;
+pub mod workloads;
 
 pub use checked::Checked;
 pub use transcript::{Repeats, Transcript};

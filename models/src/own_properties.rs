@@ -17,7 +17,7 @@ use crate::{invariants::Invariant, model::ClusterModel};
 pub type Property = stateright::Property<ClusterModel>;
 
 /// Returns your invariants. Each has a name, and a condition that must hold for any two actors, at any time.
-/// `check` judges them in the programs too.
+/// `check` judges them in the workloads too.
 // ANCHOR: invariants
 pub fn invariants() -> Vec<Invariant> {
     vec![
@@ -33,7 +33,7 @@ pub fn invariants() -> Vec<Invariant> {
 /// - `Property::always` must hold in every state.
 /// - `Property::sometimes` must hold in at least one state of each model that you search.
 ///
-/// The last two need the plain form, which is too slow for the search of every program.
+/// The last two need the plain form, which is too slow for the search of every workload.
 pub fn all() -> Vec<Property> {
     vec![
         // Add your properties here.

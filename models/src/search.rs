@@ -36,7 +36,7 @@ const RANDOM_STEPS: usize = 3_000;
 /// How many steps the plain form may try, to shorten a counterexample of the compact one.
 const SHORTENING_STEPS_MAX: usize = 50_000;
 
-/// The first and the longest pause between two looks at a search. Most programs take only milliseconds.
+/// The first and the longest pause between two looks at a search. Most workloads take only milliseconds.
 const PAUSE_MIN: Duration = Duration::from_micros(200);
 const PAUSE_MAX: Duration = Duration::from_millis(5);
 
@@ -123,10 +123,10 @@ pub fn search_service<S: Checked>(model: &ClusterModel<S>) -> Report<S> {
     })
 }
 
-/// Searches one of many [programs](crate::programs). Nearly all of them pass, so this begins with the folded
-/// form, and goes on like [`search`] only after a doubt. A pass says nothing about the properties that may
-/// look at the whole state.
-pub fn search_program(model: &ClusterModel) -> Report {
+/// Searches one of many [workloads](crate::workloads). Nearly all of them pass, so this begins with the
+/// folded form, and goes on like [`search`] only after a doubt. A pass says nothing about the properties that
+/// may look at the whole state.
+pub fn search_workload(model: &ClusterModel) -> Report {
     // The models have run the same handlers, and have sampled their first steps.
     model.skip_first_samples();
 

@@ -4,12 +4,12 @@ use crate::{Result, plan};
 use chinwag_models::{
     Checked, judge,
     model::{ClusterModel, Form},
-    programs, validation,
+    validation, workloads,
 };
 use clap::Args;
 use std::num::NonZeroUsize;
 
-/// Maximum number of steps in a program, in a cluster of your own, or with a property of your own. Such a
+/// Maximum number of steps in a workload, in a cluster of your own, or with a property of your own. Such a
 /// search takes about a gigabyte.
 const OWN_STEPS_MAX: usize = 10_000_000;
 
@@ -20,12 +20,12 @@ const WIDER_STEPS_MAX: usize = 50_000_000;
 #[derive(Args)]
 pub struct Bounds {
     /// Let gossip timers fire until N gossip messages are in flight, instead of each model's own bound, 2
-    /// for a program, or 1 for a cluster of your own. The folded form needs no such bound
+    /// for a workload, or 1 for a cluster of your own. The folded form needs no such bound
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..))]
     in_flight: Option<u8>,
-    /// Give up after trying N steps in one model [default: 10000000 for a program, and for a cluster or a
+    /// Give up after trying N steps in one model [default: 10000000 for a workload, and for a cluster or a
     /// property of your own, 50000000 with --plain or for a model with --in-flight, and
-    /// 1000000000 for a program with a raised --size]
+    /// 1000000000 for a workload with a raised --size]
     #[arg(long, value_name = "N")]
     pub steps_max: Option<NonZeroUsize>,
 }
@@ -41,7 +41,7 @@ impl Bounds {
         let is_model = plan::is_model(&model.cluster);
         if let Some(steps_max) = self.steps_max {
             model.steps_max = steps_max.get();
-        } else if model.cluster.name == programs::NAME || (!is_model && form != Form::Plain) {
+        } else if model.cluster.name == workloads::NAME || (!is_model && form != Form::Plain) {
             model.steps_max = OWN_STEPS_MAX;
         } else if !is_model || self.in_flight.is_some() {
             model.steps_max = WIDER_STEPS_MAX;

@@ -10,23 +10,23 @@ use chinwag_models::{
     clusters::{Cluster, Feature},
     judge,
     model::{ClusterModel, Form},
-    programs::{self, Scope},
     search::{Obstacle, Outcome, Report},
+    workloads::{self, Scope},
 };
 use std::{
     io::{self, Write},
     sync::{atomic::Ordering::Relaxed, mpsc::Receiver},
 };
 
-/// The search of the programs ends once this many have got no verdict. An edit that costs one its verdict
+/// The search of the workloads ends once this many have got no verdict. An edit that costs one its verdict
 /// usually does so for most, and each of them then takes a long search.
-const UNKNOWN_PROGRAMS_MAX: usize = 10;
+const UNKNOWN_WORKLOADS_MAX: usize = 10;
 
 /// A protocol that never stops gossiping has far more states, so its models may take at least this many
 /// steps.
 const WASTEFUL_STEPS_MAX: usize = 6_000_000;
 
-/// The features without which a program is still valid. Each one makes a run harder to read.
+/// The features without which a workload is still valid. Each one makes a run harder to read.
 const OPTIONAL_FEATURES: [Feature; 7] = {
     use Feature::{Batches, Copies, Crashes, Fragments, LargeCounts, Pulls, Relays};
     [LargeCounts, Crashes, Batches, Fragments, Relays, Pulls, Copies]
@@ -38,13 +38,13 @@ pub struct Plan<S: Checked = Transcript> {
     pub models: Vec<ClusterModel<S>>,
     /// The way to search each of these.
     pub search_model: Search<S>,
-    /// The scopes of the programs. There are none if the command names its models or a cluster.
+    /// The scopes of the workloads. There are none if the command names its models or a cluster.
     pub scopes: Vec<Scope>,
-    /// The programs of these scopes, the shortest first.
-    pub programs: Vec<ClusterModel<S>>,
+    /// The workloads of these scopes, the shortest first.
+    pub workloads: Vec<ClusterModel<S>>,
     /// The way to search each of these.
-    pub search_program: Search<S>,
-    /// Makes the model of a further program.
+    pub search_workload: Search<S>,
+    /// Makes the model of a further workload.
     pub model_of: Box<dyn Fn(Cluster) -> ClusterModel<S>>,
     /// The whole name of the seeded bug, if there is one.
     pub seeded_bug: Option<&'static str>,
@@ -97,28 +97,29 @@ impl<S: Checked> Plan<S> {
         }
 
         // One queue keeps all threads busy while the last models are searched.
-        let programs: Vec<_> = self.programs.iter().map(|model| model.without(waived)).collect();
+        let workloads: Vec<_> = self.workloads.iter().map(|model| model.without(waived)).collect();
         let mut jobs = Vec::from_iter(models.iter().map(|model| (model, self.search_model)));
-        jobs.extend(programs.iter().map(|model| (model, self.search_program)));
+        jobs.extend(workloads.iter().map(|model| (model, self.search_workload)));
         let reports = watch::start_searches(&jobs);
-        let (of_models, of_programs) = reports.split_at(models.len());
+        let (of_models, of_workloads) = reports.split_at(models.len());
 
         let mut searched = await_models(&models, of_models)?;
-        if programs.is_empty() || ends_the_plan(&searched.worst.outcome) {
+        if workloads.is_empty() || ends_the_plan(&searched.worst.outcome) {
             return Ok(searched);
         }
 
         print_scopes(&self.scopes)?;
-        if let Some(program) = await_programs(&programs, of_programs)?
-            && (ends_the_plan(&program.outcome) || matches!(searched.worst.outcome, Outcome::Holds))
+        if let Some(workload) = await_workloads(&workloads, of_workloads)?
+            && (ends_the_plan(&workload.outcome)
+                || matches!(searched.worst.outcome, Outcome::Holds))
         {
-            searched.worst = self.simplify(program);
+            searched.worst = self.simplify(workload);
         }
-        searched.has_tried_read_only |= has_tried_read_only(&programs);
+        searched.has_tried_read_only |= has_tried_read_only(&workloads);
         Ok(searched)
     }
 
-    /// Takes each feature away from a failing program that its violation does not need.
+    /// Takes each feature away from a failing workload that its violation does not need.
     fn simplify(&self, mut failure: Worst<S>) -> Worst<S> {
         let Outcome::Violated(run) = &failure.outcome else { return failure };
         let property = run.property();
@@ -134,7 +135,7 @@ impl<S: Checked> Plan<S> {
             let simpler =
                 (self.model_of)(Cluster { features: Vec::from_iter(others).leak(), ..cluster });
             let model = ClusterModel { steps_max, form, ..simpler.without(waived) };
-            match watch::search(&model, self.search_program).outcome {
+            match watch::search(&model, self.search_workload).outcome {
                 Outcome::Violated(run) if run.property() == property => {
                     failure = Worst { model, outcome: Outcome::Violated(run) };
                 }
@@ -166,7 +167,7 @@ impl<S: Checked> Plan<S> {
         if model.form == Form::Plain {
             arguments += " --plain";
         }
-        if cluster.name == programs::NAME && !self.arguments.contains("--in-flight") {
+        if cluster.name == workloads::NAME && !self.arguments.contains("--in-flight") {
             arguments += &format!(" --in-flight {}", cluster.gossip_in_flight);
         }
         arguments + &self.arguments
@@ -244,10 +245,10 @@ fn print_scopes(scopes: &[Scope]) -> Result<()> {
     let mut out = io::stdout();
     writeln!(
         out,
-        "\nIt then searches every program of writes and reads up to a size, divided among the clients in \
+        "\nIt then searches every workload of writes and reads up to a size, divided among the clients in \
          every way.\n\
          Each request goes to any replica, and any amount of gossip is lost, reordered and duplicated.\n\
-         A program that is in two of these scopes is searched once.\n"
+         A workload that is in two of these scopes is searched once.\n"
     )?;
     writeln!(out, "{}", describe_scopes(scopes))?;
     Ok(())
@@ -255,27 +256,27 @@ fn print_scopes(scopes: &[Scope]) -> Result<()> {
 
 /// Describes scopes in a table.
 pub fn describe_scopes(scopes: &[Scope]) -> String {
-    let mut table = String::from("  replicas requests programs  with\n");
+    let mut table = String::from("  replicas requests workloads  with\n");
     for scope in scopes {
         let Scope { replicas, requests, .. } = scope;
-        let row = format!("  {replicas:>8} {requests:>8} {:>8}  {scope}", scope.programs().len());
+        let row = format!("  {replicas:>8} {requests:>8} {:>9}  {scope}", scope.workloads().len());
         table += &format!("{}\n", row.trim_end());
     }
     table
 }
 
-/// Prints a line for each number of requests. Returns the first program that fails, or else the first one
+/// Prints a line for each number of requests. Returns the first workload that fails, or else the first one
 /// without a verdict.
-fn await_programs<S: Checked>(
-    programs: &[ClusterModel<S>],
+fn await_workloads<S: Checked>(
+    workloads: &[ClusterModel<S>],
     reports: &[Receiver<Report<S>>],
 ) -> Result<Option<Worst<S>>> {
     let mut reports = reports.iter();
     let mut unknown = Vec::new();
 
-    for equally_long in programs.chunk_by(|a, b| a.cluster.requests() == b.cluster.requests()) {
+    for equally_long in workloads.chunk_by(|a, b| a.cluster.requests() == b.cluster.requests()) {
         let length = requests(equally_long[0].cluster.requests());
-        let title = format!("{} programs of {length}", equally_long.len());
+        let title = format!("{} workloads of {length}", equally_long.len());
         let mut line = ProgressLine::new(0);
         let mut result = "ok";
         let mut last = None;
@@ -296,7 +297,7 @@ fn await_programs<S: Checked>(
                 break;
             }
             unknown.push(worst);
-            if unknown.len() == UNKNOWN_PROGRAMS_MAX {
+            if unknown.len() == UNKNOWN_WORKLOADS_MAX {
                 result = "?, and the search ends, because too many have no verdict";
                 last = Some(unknown.swap_remove(0));
                 break;
@@ -433,16 +434,16 @@ fn print_other_bounds(cluster: &Cluster, event: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns whether a cluster is one of the models, and neither a program nor from the command line.
+/// Returns whether a cluster is one of the models, and neither a workload nor from the command line.
 pub fn is_model(cluster: &Cluster) -> bool {
-    ![own_cluster::NAME, programs::NAME].contains(&cluster.name)
+    ![own_cluster::NAME, workloads::NAME].contains(&cluster.name)
 }
 
 /// Describes a cluster in several lines, below a heading.
 pub fn describe(cluster: &Cluster, repeats: Repeats) -> String {
     match cluster.name {
         own_cluster::NAME => format!("Your cluster:\n{cluster:#}{repeats}"),
-        programs::NAME => format!("The program:\n{cluster:#}{repeats}"),
+        workloads::NAME => format!("The workload:\n{cluster:#}{repeats}"),
         name => format!("Model `{name}`: {}\n{cluster}{repeats}", cluster.witness.name),
     }
 }

@@ -1,4 +1,4 @@
-//! The command line of the program `check`, which selects the models and programs of the protocol.
+//! The command line of the program `check`, which selects the models and workloads of the protocol.
 //! `service.rs` has that for a reader's service, and the program `check-all` the models for the rest of
 //! chinwag.
 
@@ -13,13 +13,12 @@ use chinwag_models::{
     Transcript,
     clusters::{CLUSTERS, Cluster, Feature},
     model::{ClusterModel, Form},
-    own_properties,
-    programs::{self, Scope},
-    search,
+    own_properties, search,
     seeded_bugs::{
         self, Variant,
         causal::{self, Effect},
     },
+    workloads::{self, Scope},
 };
 use clap::{
     Args, Parser, Subcommand,
@@ -35,7 +34,7 @@ const EXAMPLES: &str = "\
 Examples:
   check --seeded-bug \"answers too early\"              see a counterexample
   check explore --seeded-bug \"answers too early\"      open it in a browser
-  check --size 5                                      verify programs with one more request
+  check --size 5                                      verify workloads with one more request
   check --replicas 3                                  verify the textbook's bulletin board
   check --client \"write:1@rm0 read\" --with crashes    verify a cluster of your own
 
@@ -51,7 +50,7 @@ Requests, for --client. The first client is fe0, and the replicas are rm0, rm1 a
 
 A number can be written twice. Values then list the second write under an unused number.";
 
-/// Maximum number of steps in a program above the default size. With four clients that write, some of these
+/// Maximum number of steps in a workload above the default size. With four clients that write, some of these
 /// take minutes and gigabytes even in the correct protocol.
 const RAISED_STEPS_MAX: usize = 1_000_000_000;
 
@@ -73,7 +72,7 @@ const IN_CHECK_ALL: [(&[&str], &str); 7] = [
 struct Cli {
     #[command(subcommand)]
     command: Option<Command>,
-    /// List the models, the scopes of the programs, the seeded bugs, and the parts of a cluster of your own
+    /// List the models, the scopes of the workloads, the seeded bugs, and the parts of a cluster of your own
     #[arg(long, exclusive = true)]
     list: bool,
     #[command(flatten)]
@@ -96,14 +95,14 @@ enum Command {
 
 #[derive(Args)]
 struct ModelOptions {
-    /// Search only this model, and programs only with --size; may be repeated
+    /// Search only this model, and workloads only with --size; may be repeated
     #[arg(long, conflicts_with = "own_cluster")]
     model: Vec<String>,
-    /// After the models, search every program of up to N requests at two replicas, and shorter ones with
+    /// After the models, search every workload of up to N requests at two replicas, and shorter ones with
     /// faults and features. Each further request raises them all, and takes over 50 times as long [default:
     /// 4]
     #[arg(long, value_name = "N", conflicts_with = "own_cluster")]
-    #[arg(value_parser = clap::value_parser!(u8).range(1..=programs::SIZE_MAX as i64))]
+    #[arg(value_parser = clap::value_parser!(u8).range(1..=workloads::SIZE_MAX as i64))]
     size: Option<u8>,
     /// Put this seeded bug into the protocol; a part of its name is enough
     #[arg(long, value_name = "BUG")]
@@ -181,14 +180,17 @@ fn list() -> Result<Exit> {
         writeln!(out, "\n{}", plan::describe(cluster, cluster.repeats()))?;
     }
 
-    writeln!(out, "\nScopes, in which every program is searched. --size raises their requests:\n")?;
-    writeln!(out, "{}", plan::describe_scopes(&programs::scopes(programs::SIZE)))?;
+    writeln!(
+        out,
+        "\nScopes, in which every workload is searched. --size raises their requests:\n"
+    )?;
+    writeln!(out, "{}", plan::describe_scopes(&workloads::scopes(workloads::SIZE)))?;
 
     writeln!(out, "Seeded bugs, for --seeded-bug:\n")?;
     for (name, effect) in causal::BUGS {
         match effect {
             Effect::FailsIn(model) => writeln!(out, "  {name:<46} fails in `{model}`")?,
-            Effect::FailsInProgram => writeln!(out, "  {name:<46} fails in a program")?,
+            Effect::FailsInWorkload => writeln!(out, "  {name:<46} fails in a workload")?,
             Effect::KeepsGuarantees(reason) => {
                 writeln!(out, "  {name:<46} keeps the guarantees: {reason}")?
             }
@@ -219,9 +221,9 @@ impl ModelOptions {
             for cluster in CLUSTERS {
                 models.push(self.built_in_model(*cluster, variant)?);
             }
-            scopes = programs::scopes(self.size.map_or(programs::SIZE, usize::from));
+            scopes = workloads::scopes(self.size.map_or(workloads::SIZE, usize::from));
         } else if let Some(size) = self.size {
-            scopes = programs::scopes(size.into());
+            scopes = workloads::scopes(size.into());
         }
         for (index, name) in self.model.iter().enumerate() {
             if !self.model[..index].contains(name) {
@@ -235,14 +237,14 @@ impl ModelOptions {
             scopes.extend(distinct);
         }
 
-        let is_raised = self.size.is_some_and(|size| usize::from(size) > programs::SIZE);
-        let mut programs = Vec::new();
-        for cluster in programs::all(&scopes) {
-            let mut program = self.model(cluster, variant, Form::Fastest)?;
+        let is_raised = self.size.is_some_and(|size| usize::from(size) > workloads::SIZE);
+        let mut workloads = Vec::new();
+        for cluster in workloads::all(&scopes) {
+            let mut workload = self.model(cluster, variant, Form::Fastest)?;
             if is_raised && self.bounds.steps_max.is_none() {
-                program.steps_max = RAISED_STEPS_MAX;
+                workload.steps_max = RAISED_STEPS_MAX;
             }
-            programs.push(program);
+            workloads.push(workload);
         }
 
         let bug = self.seeded_bug.as_ref().map(|bug| format!(" --seeded-bug \"{bug}\""));
@@ -250,8 +252,8 @@ impl ModelOptions {
             models,
             search_model: if has_own_cluster { search::search } else { search::search_model },
             scopes,
-            programs,
-            search_program: search::search_program,
+            workloads,
+            search_workload: search::search_workload,
             model_of: Box::new(move |cluster| ClusterModel::new(cluster, variant)),
             seeded_bug,
             has_own_limit: self.bounds.steps_max.is_some(),

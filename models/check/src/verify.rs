@@ -12,12 +12,12 @@ use chinwag_models::{
     judge::{self, Finding},
     model::ClusterModel,
     own_properties,
-    programs::{self, Scope},
     properties::{
         COLLECTION, CONSISTENCY, CONVERGENCE, FORGETTING, GUARANTEES, Guarantee, READ_ONLY,
     },
     script,
     search::Outcome,
+    workloads::{self, Scope},
 };
 use stateright::{Expectation, Model};
 use std::{
@@ -56,10 +56,10 @@ pub fn verify_protocol(plan: &Plan) -> Result<Exit> {
 
     let mut out = io::stdout();
     if let (Exit::Passed, Some(first)) = (exit, plan.scopes.first())
-        && first.requests <= programs::SIZE
+        && first.requests <= workloads::SIZE
     {
-        let cost = if first.requests == programs::SIZE { " That can take hours." } else { "" };
-        writeln!(out, "For longer programs, add --size {}.{cost}", first.requests + 1)?;
+        let cost = if first.requests == workloads::SIZE { " That can take hours." } else { "" };
+        writeln!(out, "For longer workloads, add --size {}.{cost}", first.requests + 1)?;
     }
     writeln!(
         out,
@@ -136,8 +136,8 @@ fn print_outcome<S: Checked>(plan: &Plan<S>, Worst { model, outcome }: &Worst<S>
         }
     }
 
-    if cluster.name == programs::NAME {
-        writeln!(out, "To search only this program: {command}{arguments}")?;
+    if cluster.name == workloads::NAME {
+        writeln!(out, "To search only this workload: {command}{arguments}")?;
     }
     if let Outcome::Violated(_) = outcome {
         writeln!(out, "To see it in a browser: {command} explore{arguments}")?;
@@ -189,9 +189,9 @@ impl Verdict<'_, Transcript> {
         }
     }
 
-    /// Returns whether the plan has a model or a program of this kind.
+    /// Returns whether the plan has a model or a workload of this kind.
     fn has_any(&self, is_wanted: fn(&Cluster) -> bool) -> bool {
-        self.plan.models.iter().chain(&self.plan.programs).any(|model| is_wanted(&model.cluster))
+        self.plan.models.iter().chain(&self.plan.workloads).any(|model| is_wanted(&model.cluster))
     }
 
     /// Names each model that has passed without reaching its hard situation.
@@ -228,13 +228,13 @@ impl Verdict<'_, Transcript> {
         }
         self.print_properties(&names)?;
 
-        if !self.plan.programs.is_empty() && matches!(self.last.outcome, Outcome::Holds) {
+        if !self.plan.workloads.is_empty() && matches!(self.last.outcome, Outcome::Holds) {
             let situations = judge::added_with(model, Expectation::Sometimes);
             for name in [judge::on_whole_state(model), situations].concat() {
                 writeln!(
                     out,
                     "\"{name}\" is judged only in the models, because it may look at the whole state.\n\
-                     An `Invariant` or an `eventually` is judged in the programs too."
+                     An `Invariant` or an `eventually` is judged in the workloads too."
                 )?;
             }
         }
@@ -338,18 +338,18 @@ impl<'a, S: Checked> Verdict<'a, S> {
         Ok(exit)
     }
 
-    /// Names all that the plan has searched, with the sizes of its programs.
+    /// Names all that the plan has searched, with the sizes of its workloads.
     fn searched(&self) -> String {
-        let Plan { models, scopes, programs, .. } = self.plan;
+        let Plan { models, scopes, workloads, .. } = self.plan;
         if !is_model(&models[0].cluster) {
             return place(&models[0].cluster);
         }
 
         let models = format!("{} of {} models", models.len(), CLUSTERS.len());
-        if programs.is_empty() {
+        if workloads.is_empty() {
             return models;
         }
-        format!("{models}, and in all {} programs: up to {}", programs.len(), sizes(scopes))
+        format!("{models}, and in all {} workloads: up to {}", workloads.len(), sizes(scopes))
     }
 }
 
@@ -361,7 +361,7 @@ fn sizes(scopes: &[Scope]) -> String {
     }
 
     let plain = plain.join(", ");
-    match programs::size_of_pairs(scopes) {
+    match workloads::size_of_pairs(scopes) {
         Some(size) => format!(
             "{plain}.\nEvery two faults and features have met, in scopes of at least {}",
             plan::requests(size)
@@ -380,7 +380,7 @@ fn names_of_own_properties<S: Checked>(model: &ClusterModel<S>) -> Vec<&'static 
 fn place(cluster: &Cluster) -> String {
     match cluster.name {
         name if is_model(cluster) => format!("the model `{name}`"),
-        programs::NAME => format!("a program of {}", plan::requests(cluster.requests())),
+        workloads::NAME => format!("a workload of {}", plan::requests(cluster.requests())),
         name => name.into(),
     }
 }

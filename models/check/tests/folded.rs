@@ -7,7 +7,7 @@ use chinwag_models::{
     folded::{Doubt, count_covered_states},
     model::{ClusterModel, Form},
     own_properties::Property,
-    search::{Obstacle, Outcome, search, search_program},
+    search::{Obstacle, Outcome, search, search_workload},
     seeded_bugs::{
         Variant,
         causal::{BUGS, Effect},
@@ -115,13 +115,13 @@ fn weaker_search_after_a_doubt_is_no_pass() {
     let mut wider = fastest();
     wider.cluster.gossip_in_flight = 2;
 
-    let outcomes = [search(&fastest()), search(&with_property), search_program(&fastest())]
+    let outcomes = [search(&fastest()), search(&with_property), search_workload(&fastest())]
         .map(|report| report.outcome);
 
     for outcome in outcomes {
         assert!(matches!(outcome, Outcome::Unfinished(Obstacle::Doubt(Doubt::Suspicion))));
     }
-    assert!(matches!(search_program(&wider).outcome, Outcome::Violated(_)));
+    assert!(matches!(search_workload(&wider).outcome, Outcome::Violated(_)));
 }
 
 /// The violation ends with the delivery of the answer, which belongs to the same step of the folded form.

@@ -3,15 +3,15 @@
 //!
 //! The guarantees are defined in `models/src/properties.rs`.
 
-use Effect::{FailsIn, FailsInProgram, KeepsGuarantees};
+use Effect::{FailsIn, FailsInWorkload, KeepsGuarantees};
 
 /// How a seeded bug affects the guarantees.
 #[derive(Clone, Copy, Debug)]
 pub enum Effect {
     /// The bug violates a guarantee in the [model](crate::clusters::CLUSTERS) with this name.
     FailsIn(&'static str),
-    /// The bug passes all models, and violates a guarantee in one of the [programs](crate::programs).
-    FailsInProgram,
+    /// The bug passes all models, and violates a guarantee in one of the [workloads](crate::workloads).
+    FailsInWorkload,
     /// All guarantees survive the bug, for this reason. [`super::BUGS`] names the check that finds it.
     KeepsGuarantees(&'static str),
 }
@@ -98,10 +98,10 @@ pub const BUGS: &[(&str, Effect)] = &[
     ("stamps with the replica timestamp", FailsIn("detour")),
     ("updates its timestamp table from a fragment", FailsIn("one-way")),
 
-    ("applies in the order of identifiers", FailsInProgram),
-    ("deduplicates by content", FailsInProgram),
-    ("updates its timestamp table from a pull", FailsInProgram),
-    ("takes responses for its earlier incarnation", FailsInProgram),
+    ("applies in the order of identifiers", FailsInWorkload),
+    ("deduplicates by content", FailsInWorkload),
+    ("updates its timestamp table from a pull", FailsInWorkload),
+    ("takes responses for its earlier incarnation", FailsInWorkload),
 
     ("never settles an update", KeepsGuarantees("it only wastes memory")),
     ("settles all applied updates", KeepsGuarantees("but it misleads a service that drops tombstones")),

@@ -1,16 +1,16 @@
-//! The search of every program up to a size.
+//! The search of every workload up to a size.
 
 use crate::process::{PROGRAM, Process, check, run};
 use chinwag_models::{
     clusters::Feature,
     model::ClusterModel,
     own_properties::Property,
-    programs::{ANY, SIZE, Scope, Variety, all, scopes, size_of_pairs},
-    search::{Outcome, search_program},
+    search::{Outcome, search_workload},
     seeded_bugs::{
         Variant,
         causal::{BUGS, Effect},
     },
+    workloads::{ANY, SIZE, Scope, Variety, all, scopes, size_of_pairs},
 };
 use std::{collections::BTreeSet, process::Command};
 
@@ -18,10 +18,10 @@ const PLAIN: Scope =
     Scope { replicas: 2, requests: 2, clients: ANY, retries: 0, features: &[], varieties: &[] };
 
 fn texts(scope: Scope) -> Vec<String> {
-    scope.programs().iter().map(|program| program.clients.join(" | ")).collect()
+    scope.workloads().iter().map(|workload| workload.clients.join(" | ")).collect()
 }
 
-/// Returns a program as a list of scripts such as `wrw`.
+/// Returns a workload as a list of scripts such as `wrw`.
 fn letters(text: &str) -> Vec<String> {
     let initials = |script: &str| script.split_whitespace().map(|word| &word[..1]).collect();
     text.split('|').map(initials).collect()
@@ -118,7 +118,7 @@ fn forger_waits_for_the_write_of_another_client() {
 }
 
 #[test]
-fn every_two_features_meet_in_a_program() {
+fn every_two_features_meet_in_a_workload() {
     let mut names = Vec::from(Feature::ALL.map(|(_, name, _)| name));
     names.retain(|name| !["one-way-links", "repeated-crashes"].contains(name));
     names.extend(["retries", "tell", "independent", "again", "restart"]);
@@ -127,10 +127,10 @@ fn every_two_features_meet_in_a_program() {
     for (index, a) in names.iter().enumerate() {
         missing.extend(names[..index].iter().map(|b| (*b, *a)));
     }
-    for program in scopes(SIZE).iter().flat_map(Scope::programs) {
+    for workload in scopes(SIZE).iter().flat_map(Scope::workloads) {
         // With two replicas, a ring is no different from a mesh.
-        let text = format!("{program}{}", program.repeats()).replace("retries: 0", "");
-        let has = |name| text.contains(name) && (name != "ring" || program.replicas > 2);
+        let text = format!("{workload}{}", workload.repeats()).replace("retries: 0", "");
+        let has = |name| text.contains(name) && (name != "ring" || workload.replicas > 2);
         missing.retain(|&(a, b)| !(has(a) && has(b)));
     }
 
@@ -157,21 +157,22 @@ fn size_of_pairs_is_that_of_their_smallest_scope() {
 }
 
 #[test]
-fn command_line_accepts_the_programs_of_each_scope() {
+fn command_line_accepts_the_workloads_of_each_scope() {
     for scope in scopes(SIZE) {
-        let program = *scope.programs().last().unwrap();
-        let mut arguments = vec!["--folded".to_owned(), format!("--replicas={}", program.replicas)];
-        arguments.push(format!("--retries={}", program.retries));
-        arguments.extend(program.clients.iter().map(|script| format!("--client={script}")));
+        let workload = *scope.workloads().last().unwrap();
+        let mut arguments =
+            vec!["--folded".to_owned(), format!("--replicas={}", workload.replicas)];
+        arguments.push(format!("--retries={}", workload.retries));
+        arguments.extend(workload.clients.iter().map(|script| format!("--client={script}")));
         arguments
-            .extend(program.features.iter().map(|feature| format!("--with={}", feature.name())));
+            .extend(workload.features.iter().map(|feature| format!("--with={}", feature.name())));
 
         run(Command::new(PROGRAM).args(arguments), 0);
     }
 }
 
 #[test]
-fn failure_prints_its_shortest_program_as_a_command() {
+fn failure_prints_its_shortest_workload_as_a_command() {
     assert_fails_in("deduplicates by content", r#"--client "write:1 write:1""#, "2 requests");
 }
 
@@ -184,14 +185,14 @@ fn late_response_meets_a_restarted_client() {
 }
 
 #[test]
-#[ignore = "slow: searches nearly all programs"]
-fn bugs_of_longer_programs_are_found() {
+#[ignore = "slow: searches nearly all workloads"]
+fn bugs_of_longer_workloads_are_found() {
     let clients = r#"--client "write:1 listen write:2" --client "write:3 tell:0""#;
 
     assert_fails_in("applies in the order of identifiers", clients, "3 requests");
     assert_fails_in("from a pull", "--retries 1 --with pulls", "4 requests");
     assert_eq!(
-        BUGS.iter().filter(|(_, effect)| matches!(effect, Effect::FailsInProgram)).count(),
+        BUGS.iter().filter(|(_, effect)| matches!(effect, Effect::FailsInWorkload)).count(),
         4
     );
 }
@@ -199,14 +200,14 @@ fn bugs_of_longer_programs_are_found() {
 fn assert_fails_in(bug: &str, clients: &str, length: &str) {
     let text = check(&["--model=session", "--size=4", "--seeded-bug", bug], 1);
 
-    let command = text.lines().find_map(|line| line.strip_prefix("To search only this program: "));
+    let command = text.lines().find_map(|line| line.strip_prefix("To search only this workload: "));
     let arguments = command.unwrap().strip_prefix("cargo run --bin check -- ").unwrap();
     assert!(
         arguments.contains(clients) && text.contains(&format!("explore {arguments}\n")),
         "{text}"
     );
     assert!(text.contains(&format!("of {length}: failed\n")), "{text}");
-    assert!(text.contains(&format!("\nFAILED in a program of {length}.")), "{text}");
+    assert!(text.contains(&format!("\nFAILED in a workload of {length}.")), "{text}");
 
     let again = run(Command::new("sh").args(["-c", &format!("\"$0\" {arguments}"), PROGRAM]), 1);
     let counterexample =
@@ -215,7 +216,7 @@ fn assert_fails_in(bug: &str, clients: &str, length: &str) {
 }
 
 #[test]
-fn program_without_a_verdict_is_no_pass() {
+fn workload_without_a_verdict_is_no_pass() {
     let text = check(&["--model=session", "--size=4", "--steps-max=20"], 3);
 
     assert!(text.contains("the search ends, because too many have no verdict"), "{text}");
@@ -223,21 +224,21 @@ fn program_without_a_verdict_is_no_pass() {
 }
 
 #[test]
-fn eventually_of_a_reader_is_judged_in_a_program() {
-    let mut model = ClusterModel::new(PLAIN.programs()[0], Variant::CORRECT);
+fn eventually_of_a_reader_is_judged_in_a_workload() {
+    let mut model = ClusterModel::new(PLAIN.workloads()[0], Variant::CORRECT);
     model.own_properties.push(Property::eventually("never", |_, _| false));
 
     assert!(
-        matches!(search_program(&model).outcome, Outcome::Violated(run) if run.property() == "never")
+        matches!(search_workload(&model).outcome, Outcome::Violated(run) if run.property() == "never")
     );
 }
 
 #[test]
 #[cfg(target_os = "linux")]
-fn programs_show_their_progress_on_a_terminal() {
+fn workloads_show_their_progress_on_a_terminal() {
     let search = Process::on_terminal(&["--model=session", "--size=5"]);
 
-    assert!(search.line_with(" programs of ").contains(" after "));
+    assert!(search.line_with(" workloads of ").contains(" after "));
 }
 
 #[test]

@@ -1,12 +1,12 @@
-//! Lists every *program* of the clients up to a size, so that `check` also finds the mistakes for which
+//! Lists every *workload* of the clients up to a size, so that `check` also finds the mistakes for which
 //! nobody has written a model. `search.rs` searches each of them.
 //!
-//! A program is a sequence of writes and reads that is divided among the clients. Its requests name no
-//! replica, so the search tries each of them. A *scope* is the set of all programs up to a number of
+//! A workload is a sequence of writes and reads that is divided among the clients. Its requests name no
+//! replica, so the search tries each of them. A *scope* is the set of all workloads up to a number of
 //! requests, for one number of replicas and one mix of features.
 //!
-//! Programs that differ only in the names of their clients are all searched. The protocol sorts its tables by
-//! client, so a mistake can depend on which of two has the lower number.
+//! Workloads that differ only in the names of their clients are all searched. The protocol sorts its tables
+//! by client, so a mistake can depend on which of two has the lower number.
 
 use crate::{
     clusters::{Cluster, Feature},
@@ -23,12 +23,12 @@ use std::{
 };
 
 /// The name of each cluster that this module makes.
-pub const NAME: &str = "a program";
+pub const NAME: &str = "a workload";
 
 /// The default size: the number of requests in the first scope.
 pub const SIZE: usize = 4;
 
-/// The largest size. Each further request multiplies the time by 50 or more, and the programs by 10 or more.
+/// The largest size. Each further request multiplies the time by 50 or more, and the workloads by 10 or more.
 pub const SIZE_MAX: usize = 6;
 
 /// The bound with which the compact form looks for a run after a doubt. Two messages can overtake each other.
@@ -37,12 +37,12 @@ const GOSSIP_IN_FLIGHT: usize = 2;
 /// The [`Scope::clients`] of a scope that divides its requests among the clients in every way.
 pub const ANY: usize = usize::MAX;
 
-/// All programs up to a number of requests, in one kind of cluster.
+/// All workloads up to a number of requests, in one kind of cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Scope {
     /// The number of replicas.
     pub replicas: u16,
-    /// The number of requests in the longest programs.
+    /// The number of requests in the longest workloads.
     pub requests: usize,
     /// The highest number of clients, or [`ANY`].
     pub clients: usize,
@@ -50,11 +50,11 @@ pub struct Scope {
     pub retries: u8,
     /// The settings and faults of the cluster.
     pub features: &'static [Feature],
-    /// What the programs have besides plain writes and reads.
+    /// What the workloads have besides plain writes and reads.
     pub varieties: &'static [Variety],
 }
 
-/// Something that the programs of a scope have besides plain writes and reads.
+/// Something that the workloads of a scope have besides plain writes and reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Variety {
     /// Any write can also be independent of its client's open requests.
@@ -72,10 +72,10 @@ pub enum Variety {
 ///
 /// Every two features meet in one of them, unless they contradict each other. The two kinds of crashes count
 /// as one feature, and `one-way-links` needs no scope, because it only takes runs away. A feature can also
-/// hide a mistake, as `fragments` hides those in long messages, so the longer programs have few of them.
+/// hide a mistake, as `fragments` hides those in long messages, so the longer workloads have few of them.
 ///
 /// A duplicate needs room: its update is retried, a second update acknowledges it, and a third one lets that
-/// record leave the log. So retries also meet pulls in the longest programs, for the price of a single
+/// record leave the log. So retries also meet pulls in the longest workloads, for the price of a single
 /// client.
 #[rustfmt::skip]
 const SCOPES: &[Scope] = &[
@@ -102,7 +102,7 @@ const SCOPES: &[Scope] = &[
 
 const ALL_VARIETIES: &[Variety] = &[Independent, Tell, EqualWrites, Restart];
 
-/// Returns the scopes for a size, which no program exceeds. Each request beyond [`SIZE`] raises every scope.
+/// Returns the scopes for a size, which no workload exceeds. Each request beyond [`SIZE`] raises every scope.
 pub fn scopes(size: usize) -> Vec<Scope> {
     let resized = |scope: &Scope| {
         let requests = (scope.requests + size.saturating_sub(SIZE)).min(size);
@@ -111,21 +111,21 @@ pub fn scopes(size: usize) -> Vec<Scope> {
     SCOPES.iter().map(resized).collect()
 }
 
-/// Returns the highest number of requests up to which these scopes have all programs with any two features.
+/// Returns the highest number of requests up to which these scopes have all workloads with any two features.
 /// Returns `None` if two features that meet at the default size do not meet in them.
 pub fn size_of_pairs(searched: &[Scope]) -> Option<usize> {
     let sizes = pairs(searched);
     pairs(SCOPES).keys().map(|pair| sizes.get(pair).copied()).min()?
 }
 
-/// Returns the names of each two features that meet in a program, with the requests of their largest scope.
+/// Returns the names of each two features that meet in a workload, with the requests of their largest scope.
 /// Retries and varieties count as features.
 fn pairs(scopes: &[Scope]) -> BTreeMap<[&'static str; 2], usize> {
     let mut sizes = BTreeMap::new();
 
     for scope in scopes.iter().filter(|scope| scope.clients == ANY) {
         let mixes =
-            BTreeSet::from_iter(scope.words().iter().map(|program| scope.features_in(program)));
+            BTreeSet::from_iter(scope.words().iter().map(|workload| scope.features_in(workload)));
         for mix in mixes {
             for (index, &b) in mix.iter().enumerate() {
                 for &a in &mix[..index] {
@@ -138,17 +138,17 @@ fn pairs(scopes: &[Scope]) -> BTreeMap<[&'static str; 2], usize> {
     sizes
 }
 
-/// Returns the programs of these scopes, those with the fewest requests first, and then those with the fewest
-/// clients.
+/// Returns the workloads of these scopes, those with the fewest requests first, and then those with the
+/// fewest clients.
 pub fn all(scopes: &[Scope]) -> Vec<Cluster> {
-    let mut programs: Vec<_> = scopes.iter().flat_map(Scope::programs).collect();
+    let mut workloads: Vec<_> = scopes.iter().flat_map(Scope::workloads).collect();
 
-    // Equal writes make no difference to a program with a single write.
+    // Equal writes make no difference to a workload with a single write.
     let mut known = BTreeSet::new();
-    programs.retain(|program| known.insert(program.to_string()));
+    workloads.retain(|workload| known.insert(workload.to_string()));
 
-    programs.sort_by_cached_key(|program| (program.requests(), program.clients.len()));
-    programs
+    workloads.sort_by_cached_key(|workload| (workload.requests(), workload.clients.len()));
+    workloads
 }
 
 /// One word of a script, before its write has a number.
@@ -163,7 +163,7 @@ enum Word {
 }
 
 /// The words of each client.
-type Program = Vec<Vec<Word>>;
+type Workload = Vec<Vec<Word>>;
 
 impl Scope {
     /// Returns whether the scope has no retries, features or varieties.
@@ -181,43 +181,43 @@ impl Scope {
         (varieties != self.varieties).then(|| Self { varieties: varieties.leak(), ..*self })
     }
 
-    /// Returns each program of the scope.
-    pub fn programs(&self) -> Vec<Cluster> {
-        self.words().iter().map(|program| self.cluster(program)).collect()
+    /// Returns each workload of the scope.
+    pub fn workloads(&self) -> Vec<Cluster> {
+        self.words().iter().map(|workload| self.cluster(workload)).collect()
     }
 
-    /// Returns each program of the scope, unless even the correct protocol would leave a client waiting.
-    fn words(&self) -> Vec<Program> {
+    /// Returns each workload of the scope, unless even the correct protocol would leave a client waiting.
+    fn words(&self) -> Vec<Workload> {
         let mut words = vec![Word::Write, Word::Read];
         if self.varieties.contains(&Independent) {
             words.push(Word::Independent);
         }
 
-        let mut programs =
+        let mut workloads =
             Vec::from_iter((1..=self.requests).flat_map(|requests| divisions(&words, requests)));
-        programs.retain(|program| program.len() <= self.clients);
+        workloads.retain(|workload| workload.len() <= self.clients);
 
         // The forger is fe0, and talks to nobody.
         let is_forged = self.features.contains(&ForgedTimestamp);
         if self.varieties.contains(&Tell) {
             let talking =
-                programs.iter().flat_map(|program| with_message(program, is_forged.into()));
-            programs.extend(Vec::from_iter(talking));
+                workloads.iter().flat_map(|workload| with_message(workload, is_forged.into()));
+            workloads.extend(Vec::from_iter(talking));
         }
         if self.varieties.contains(&Restart) {
-            programs.extend(Vec::from_iter(programs.iter().flat_map(with_restart)));
+            workloads.extend(Vec::from_iter(workloads.iter().flat_map(with_restart)));
         }
-        programs.retain(|program| !is_forged || first_writer(program).is_some());
-        programs
+        workloads.retain(|workload| !is_forged || first_writer(workload).is_some());
+        workloads
     }
 
-    /// Returns the cluster that runs a program.
-    fn cluster(&self, program: &Program) -> Cluster {
-        let mut scripts = self.spell(program);
+    /// Returns the cluster that runs a workload.
+    fn cluster(&self, workload: &Workload) -> Cluster {
+        let mut scripts = self.spell(workload);
 
         // The forged claim must come true without the forger: another client begins with a write at rm0.
         if self.features.contains(&ForgedTimestamp) {
-            let writer = first_writer(program).expect("the scope has only such programs");
+            let writer = first_writer(workload).expect("the scope has only such workloads");
             scripts[writer][0] += "@rm0";
             scripts[0]
                 .iter_mut()
@@ -238,14 +238,14 @@ impl Scope {
         }
     }
 
-    /// Returns the names of the retries, the features and the varieties that a program of this scope has.
-    fn features_in(&self, program: &Program) -> Vec<&'static str> {
+    /// Returns the names of the retries, the features and the varieties that a workload of this scope has.
+    fn features_in(&self, workload: &Workload) -> Vec<&'static str> {
         let mut names = Vec::from_iter((self.retries > 0).then_some("retries"));
         for &feature in self.features {
             names.push(if feature == RepeatedCrashes { Crashes } else { feature }.name());
         }
 
-        let words = program.concat();
+        let words = workload.concat();
         let occurs = |variety: &&Variety| match variety {
             Independent => words.contains(&Word::Independent),
             Tell => words.contains(&Word::Listen),
@@ -256,8 +256,8 @@ impl Scope {
         names
     }
 
-    /// Writes a program in the notation of `script.rs`.
-    fn spell(&self, program: &Program) -> Vec<Vec<String>> {
+    /// Writes a workload in the notation of `script.rs`.
+    fn spell(&self, workload: &Workload) -> Vec<Vec<String>> {
         let mut writes = 0;
         let mut spell_word = |word: &Word| {
             writes += usize::from(word.is_write());
@@ -271,7 +271,7 @@ impl Scope {
                 Word::Restart => "restart".into(),
             }
         };
-        program.iter().map(|script| script.iter().map(&mut spell_word).collect()).collect()
+        workload.iter().map(|script| script.iter().map(&mut spell_word).collect()).collect()
     }
 }
 
@@ -309,60 +309,60 @@ impl Word {
 }
 
 /// Returns each sequence of so many words, divided in every way into scripts that are not empty.
-fn divisions(words: &[Word], requests: usize) -> Vec<Program> {
-    let mut programs = vec![Program::new()];
+fn divisions(words: &[Word], requests: usize) -> Vec<Workload> {
+    let mut workloads = vec![Workload::new()];
     for _ in 0..requests {
         let mut longer = Vec::new();
-        for program in &programs {
+        for workload in &workloads {
             for &word in words {
                 // The request goes either to the last client, or to a new one.
-                if let Some((last, earlier)) = program.split_last() {
+                if let Some((last, earlier)) = workload.split_last() {
                     longer.push([earlier, &[[last, &[word][..]].concat()]].concat());
                 }
-                longer.push([program, &[vec![word]][..]].concat());
+                longer.push([workload, &[vec![word]][..]].concat());
             }
         }
-        programs = longer;
+        workloads = longer;
     }
-    programs
+    workloads
 }
 
 /// Returns the first client after fe0 that begins with a write.
-fn first_writer(program: &Program) -> Option<usize> {
-    (1..program.len()).find(|&client| program[client][0].is_write())
+fn first_writer(workload: &Workload) -> Option<usize> {
+    (1..workload.len()).find(|&client| workload[client][0].is_write())
 }
 
-/// Returns a program with each message that one client can send to another, from the client `first` on.
-fn with_message(program: &Program, first: usize) -> Vec<Program> {
-    let clients = first..program.len();
-    let mut programs = Vec::new();
+/// Returns a workload with each message that one client can send to another, from the client `first` on.
+fn with_message(workload: &Workload, first: usize) -> Vec<Workload> {
+    let clients = first..workload.len();
+    let mut workloads = Vec::new();
 
     for teller in clients.clone() {
         for listener in clients.clone().filter(|&listener| listener != teller) {
-            for after in 1..=program[teller].len() {
-                for before in 0..program[listener].len() {
-                    let mut program = program.clone();
-                    program[teller].insert(after, Word::Tell { to: listener });
-                    program[listener].insert(before, Word::Listen);
-                    programs.push(program);
+            for after in 1..=workload[teller].len() {
+                for before in 0..workload[listener].len() {
+                    let mut workload = workload.clone();
+                    workload[teller].insert(after, Word::Tell { to: listener });
+                    workload[listener].insert(before, Word::Listen);
+                    workloads.push(workload);
                 }
             }
         }
     }
-    programs
+    workloads
 }
 
-/// Returns a program with each restart between two words of a script. None comes before a `listen`, because
+/// Returns a workload with each restart between two words of a script. None comes before a `listen`, because
 /// the client could lose the message.
-fn with_restart(program: &Program) -> Vec<Program> {
-    let mut programs = Vec::new();
+fn with_restart(workload: &Workload) -> Vec<Workload> {
+    let mut workloads = Vec::new();
 
-    for (client, script) in program.iter().enumerate() {
+    for (client, script) in workload.iter().enumerate() {
         for before in (1..script.len()).filter(|&index| !script[index..].contains(&Word::Listen)) {
-            let mut program = program.clone();
-            program[client].insert(before, Word::Restart);
-            programs.push(program);
+            let mut workload = workload.clone();
+            workload[client].insert(before, Word::Restart);
+            workloads.push(workload);
         }
     }
-    programs
+    workloads
 }
