@@ -124,7 +124,7 @@ def commands():
         blocks = output(program, "--help").strip().split("\n\n")
         yield f"## `{program}`"
         for title, _, body in (block.partition("\n") for block in blocks):
-            rows = re.findall(r"^  ([a-z]+)  +(.+)$", body, re.M)
+            rows = re.findall(r"^  ([a-z][a-z-]*)  +(.+)$", body, re.M)
             rows = [(f"`{name}`", purpose) for name, purpose in rows if name != "help"]
             if title == "Exit codes:":
                 codes = sorted((int(code), meaning) for code, meaning in re.findall(r"  (\d+) +(\S+(?: \S+)*)", body))
