@@ -91,8 +91,8 @@ def follow_upgrade_steps() -> None:
     """Makes the edits of the intended breaks, each of which must name a step of the changelog."""
     extract(SOURCES)
     shutil.copy(ITEMS, SOURCES)
-    heading = f"Since commit `{COMMIT[:8]}`"
-    section = (ROOT / "CHANGELOG.md").read_text().partition(f"### {heading}\n")[2].partition("\n#")[0]
+    heading = "Before you upgrade"
+    section = (ROOT / "CHANGELOG.md").read_text().partition(f"### {heading}\n")[2].partition("\n### ")[0]
 
     for entry in RELEASE.get("breaks", []):
         step = " ".join(entry["step"].split())
