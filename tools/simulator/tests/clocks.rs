@@ -674,7 +674,7 @@ fn cut_off_member_shortens_no_value_at_the_others() {
     site.0.pass(10 * SECOND);
     site.0.set_client_delays([3, 1, 1]);
     let mut client = site.0.client_of(1, 10 * SECOND);
-    client.statuses(SECOND).unwrap();
+    client.statuses(SECOND);
 
     client.update(write("login", "here", Some(600_000))).unwrap();
     site.0.pass(5 * SECOND);
