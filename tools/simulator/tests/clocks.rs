@@ -670,13 +670,13 @@ fn client_that_never_catches_up_asks_for_the_time() {
 #[test]
 fn cut_off_member_shortens_no_value_at_the_others() {
     let site = Site::new();
-    site.reboot(3_000, -HOUR_MS, true);
-    site.0.pass(10 * SECOND);
     site.0.set_client_delays([3, 1, 1]);
+    site.reboot(60, -HOUR_MS, true);
+    site.0.pass(10 * SECOND);
     let mut client = site.0.client_of(1, 10 * SECOND);
     client.statuses(SECOND);
 
-    client.update(write("login", "here", Some(600_000))).unwrap();
+    client.update(write("login", "here", Some(20_000))).unwrap();
     site.0.pass(5 * SECOND);
 
     assert_eq!(site.stored("login"), [false, true, true]);

@@ -4,7 +4,6 @@
 //! because the members check their clocks against each other. An update that may set a deadline waits until
 //! a member has reported its time. Other updates use the unchecked local clock until then.
 
-use super::directory::Contact;
 use crate::transport::TimeOfDay;
 use std::time::Duration;
 
@@ -24,8 +23,6 @@ pub(super) struct SessionClock {
     members: Option<TimeOfDay>,
     /// Until when that time needs no new reply. A jump of the local clock ends this early.
     valid_until: Duration,
-    /// The sender of that reply, if it had a quorum with which to compare its clock.
-    checked_source: Option<Contact>,
     /// The uptime at which the program created the next update, if it was queued before its submission.
     posted_at: Option<Duration>,
     /// The time that all updates carry, whenever they are sent.
@@ -57,16 +54,9 @@ impl SessionClock {
         now < self.valid_until
     }
 
-    /// Returns whether the time is from a member with a quorum, other than this one.
-    pub fn has_checked_source_besides(&self, member: Contact) -> bool {
-        self.checked_source.is_some_and(|source| source != member)
-    }
-
-    /// Follows the time in a member's status that has just arrived. `checked_source` is that member, if it
-    /// has a quorum.
-    pub fn on_status(&mut self, now: Duration, time_ms: u64, checked_source: Option<Contact>) {
+    /// Follows the time in a member's status that has just arrived.
+    pub fn on_status(&mut self, now: Duration, time_ms: u64) {
         self.valid_until = now + READING_LIFETIME;
-        self.checked_source = checked_source;
         if let Some(members) = self.members {
             // A status that was longer on its way than the previous one shows a slightly earlier time.
             // Following it would move the session's time backwards.
@@ -109,7 +99,7 @@ mod tests {
     fn time_of_the_members_passes_during_a_sleep() {
         let mut clock = SessionClock::default();
         clock.set_local_time(Duration::ZERO, 0, None);
-        clock.on_status(Duration::ZERO, 500_000, None);
+        clock.on_status(Duration::ZERO, 500_000);
 
         let now = Duration::from_secs(1);
         clock.set_local_time(now, 60_000, None);
@@ -121,7 +111,7 @@ mod tests {
     fn old_time_of_a_member_needs_a_new_status() {
         let mut clock = SessionClock::default();
 
-        clock.on_status(Duration::ZERO, 500_000, None);
+        clock.on_status(Duration::ZERO, 500_000);
 
         let follows = [29, 31].map(|seconds| clock.follows_members(Duration::from_secs(seconds)));
         assert_eq!(follows, [true, false]);
@@ -134,7 +124,7 @@ mod tests {
         clock.set_local_time(posted_at, 1_000, None);
 
         clock.set_local_time(now, 400_000, Some(posted_at));
-        clock.on_status(now, 500_000, None);
+        clock.on_status(now, 500_000);
 
         assert_eq!(clock.time_ms(now), 497_000);
     }

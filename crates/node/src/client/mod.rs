@@ -606,7 +606,7 @@ impl Session {
     pub fn adopt_catch_up(&mut self, now: Duration, context: &CausalContext) {
         self.adopt(context);
         if let Some(time_ms) = context.time_ms {
-            self.clock.on_status(now, time_ms, None);
+            self.clock.on_status(now, time_ms);
         }
     }
 
@@ -1127,16 +1127,16 @@ impl Session {
         let arrived_at = if self.open_count() > 0 { Some(now) } else { None };
         let is_fresh = arrived_at.is_some() && self.replicas.is_current_round(round);
         // A member that is recovering or cut off may not have compared its clock with those of its peers, so
-        // we use its time only if we have no better one.
-        let has_quorum = self.replicas.has_quorum(&status);
-        let is_inferior =
-            status.recovering || (!has_quorum && self.clock.has_checked_source_besides(replica));
-        let prefers_own_time = is_inferior && self.clock.follows_members(now);
+        // we use its time only if we have no other member's. But a cut-off member that gets our updates can
+        // expire them on time only if they have its own time.
+        let is_doubtful = status.recovering
+            || (!self.replicas.has_quorum(&status) && !self.replicas.is_chosen(replica));
+        let prefers_own_time = is_doubtful && self.clock.follows_members(now);
         if is_fresh
             && !prefers_own_time
             && let Some(time_ms) = status.time_ms
         {
-            self.clock.on_status(now, time_ms, has_quorum.then_some(replica));
+            self.clock.on_status(now, time_ms);
         }
 
         let Split { requests, mut cx, .. } = self.split(now);

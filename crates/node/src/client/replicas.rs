@@ -423,6 +423,11 @@ impl Replicas {
         self.first_choice.or(self.current)
     }
 
+    /// Returns whether the session is pinned to a replica, prefers it, or has used it last.
+    pub fn is_chosen(&self, replica: Contact) -> bool {
+        [self.pinned_replica(), self.preferred, self.last_used()].contains(&Some(replica))
+    }
+
     /// Returns whether a request must wait for a status, which shows the nearest replica.
     pub fn is_searching_nearest(&self) -> bool {
         self.is_searching && self.may_choose() && self.directory.in_use().count() > 1
