@@ -673,7 +673,10 @@ fn cut_off_member_shortens_no_value_at_the_others() {
     site.0.set_client_delays([3, 1, 1]);
     site.reboot(60, -HOUR_MS, true);
     site.0.pass(10 * SECOND);
-    let mut client = site.0.client_of(1, 10 * SECOND);
+    let (setup, socket) = site.0.socket(1);
+    let setup = ClientSetup { builds_on_latest: false, replaces_latest: false, ..setup };
+    let mut client = TypedConnection::<Store, _, _>::new(setup, socket, site.0.clone());
+    client.set_route(Route::Only(ReplicaId(1)));
     client.statuses(SECOND);
 
     client.update(write("login", "here", Some(20_000))).unwrap();
