@@ -280,9 +280,15 @@ test("a waiter for a lock backs off without a quorum", LIMIT, async (context) =>
 test("queued requests leave only a silent server", LIMIT, async (context) => {
   const [first, second] = [await FakeServer.start(context), await FakeServer.start(context)];
   const client = new Client([first.url, second.url], { timeoutMs: LONG_MS });
+  // Node.js accepts one connection in each turn of its event loop. So on a busy machine, the first ping waits
+  // behind the whole burst, and the server rightly counts as silent.
+  second.isSilent = true;
   const reads = times(2 * POOL_SIZE, () => client.get("slow"));
+  await first.until(() => first.held.length === POOL_SIZE && first.pings >= 2);
+  second.isSilent = false;
 
-  await first.until(() => first.pings >= 4);
+  const { pings } = first;
+  await first.until(() => first.pings >= pings + 3);
   assert.deepEqual([first.queries, second.queries], [POOL_SIZE, 0]);
 
   first.isSilent = true;
@@ -296,6 +302,9 @@ test("queued requests stay with a server that completes others", LIMIT, async (c
   const client = new Client([first.url, second.url], { timeoutMs: LONG_MS });
   second.isSilent = true; // Otherwise a late ping on a busy machine would cause a failover.
   const reads = times(POOL_SIZE, () => client.withSession("").get("slow"));
+  // The server completes nothing until it has accepted the connections of the burst, which can take seconds.
+  await first.until(() => first.held.length === POOL_SIZE);
+  await client.get("key", { fresh: true });
 
   let isWaiting = true;
   const queued = assert.rejects(client.withSession("", { timeoutMs: 6_000 }).get("key"), {
