@@ -16,7 +16,8 @@ import shutil
 import sys
 from pathlib import Path
 
-#: The checks of the released tests that a new query or field would fail, each with its replacement.
+#: The checks of the released tests that a new query, a new field or a busy machine would fail, each with its
+#: replacement.
 EDITS = {
     "test_queries.py": {
         "assert kinds == queries_of_the_server() - COVERED,": "assert kinds <= queries_of_the_server(),",
@@ -26,6 +27,20 @@ EDITS = {
         ),
         'lasting == [Part(f"py-q/keys/{name}"': (
             '[(one.key, one.value, one.ttl, one.expires) for one in lasting] == [(f"py-q/keys/{name}"'
+        ),
+    },
+    "test-connections.ts": {
+        "await first.until(() => first.pings >= 4);": (
+            "second.isSilent = true;"
+            "await first.until(() => first.held.length === POOL_SIZE && first.pings >= 2);"
+            "second.isSilent = false;"
+            "const { pings } = first;"
+            "await first.until(() => first.pings >= pings + 3);"
+        ),
+        "let isWaiting = true;": (
+            "await first.until(() => first.held.length === POOL_SIZE);"
+            'await client.get("key", { fresh: true });'
+            "let isWaiting = true;"
         ),
     },
     "test-queries.ts": {
