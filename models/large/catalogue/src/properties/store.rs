@@ -17,7 +17,7 @@ use crate::{
 use chinwag_service::store::{Blob, Condition, Store, StoreOp};
 
 /// Unless an update replaces it, a text stays until its time to live has really passed, or forever if it has
-/// none. A wrong clock may cause an early expiry only at a replica that can reach no peer.
+/// none. One wrong clock causes no early expiry, and neither do two among five.
 /// See `docs/reference/properties.md#nothing-expires-early`.
 pub fn nothing_expires_early(view: &View<'_>) -> Verdict {
     for (id, node) in &view.replicas {
