@@ -1,4 +1,4 @@
-"""Runs the book's recipes, which test.sh has copied into `recipes.py`, through a cut and a heal.
+"""Runs the book's recipes, which test.sh has copied into a module, through a cut and a heal.
 
 The arguments are the program, the directory of a cluster, and the URLs of its first two members.
 test-recipes.js does the same for JavaScript.

@@ -1,4 +1,4 @@
-// Runs the book's recipes, which test.sh has copied into recipes.js, through a cut and a heal. The arguments
+// Runs the book's recipes, which test.sh has copied into a module, through a cut and a heal. The arguments
 // are those of test_recipes.py, which does the same for Python.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
