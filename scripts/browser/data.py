@@ -575,7 +575,10 @@ def main():
         shows_that_a_value_is_cut(page, other)
         pages_through_a_large_set(page, other)
         shows_when_each_part_expires(page, other)
-        assert page.problems == [], page.problems
+        # The viewer asks twice for the length of a key that turns out to have only texts, and handles the
+        # refusal. The browser logs it anyway.
+        assert ["status of 422" in problem for problem in page.problems] == [True] * 2, page.problems
+        page.problems.clear()
 
         page.open(f"{servers.gateway()}/")
         leads_to_the_field_for_the_token(page)
