@@ -37,6 +37,10 @@ pub enum RuntimeSwitch {
     /// A shared session releases its held requests whenever a caller waits for another one, although an
     /// earlier update still has an unknown outcome.
     ReleasesHeldEarly,
+    /// A host answers a first try although it has not committed its inputs.
+    AnswersBeforeCommit,
+    /// A host answers a first try although it lacks updates in the session's tokens.
+    FirstTryIgnoresTokens,
 }
 
 thread_local! {

@@ -45,6 +45,8 @@ features! {
     CursorTooOld: "cursors that were too old",
     PooledSession: "HTTP requests on a reused session",
     MemberApi: "HTTP requests that the API of a member has served",
+    FirstTry: "queries that the API of a member has answered at once",
+    MissedTry: "first tries that got no answer",
     SharedCatchUp: "HTTP requests that shared a round trip",
     CancelledRequest: "HTTP requests that their user cancelled",
     ConcurrentRequest: "requests of a shared session beside open ones",

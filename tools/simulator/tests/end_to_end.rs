@@ -134,6 +134,31 @@ fn forged_token_is_refused() {
 }
 
 #[test]
+fn first_try_is_durable_and_covers_its_token() {
+    // With a batch, the records wait for the gossip timer. The user sometimes changes its server.
+    let turns = (0..30).map(|turn| 2_000 + 60 * turn);
+    let steps: String = turns.map(|ms| format!("do {ms} 0 update\ndo {ms} 0 query\n")).collect();
+    let plan = plan(&format!("member_apis 3\nbatch 64\n{steps}"));
+
+    assert_passes_with(&plan, &[Feature::FirstTry, Feature::MissedTry]);
+
+    #[cfg(feature = "seeded-bugs")]
+    {
+        use chinwag_node::seeded_bugs::RuntimeSwitch::{
+            AnswersBeforeCommit, FirstTryIgnoresTokens,
+        };
+
+        for (bug, property) in [
+            (AnswersBeforeCommit, "an answer shows only durable updates"),
+            (FirstTryIgnoresTokens, "a read reflects everything its session has seen"),
+        ] {
+            let _bug = bug.activate();
+            assert_eq!(run(&plan, None, false).end, End::Violated(property.into()));
+        }
+    }
+}
+
+#[test]
 fn counter_stays_exact_with_late_deletions() {
     // The read lies amid four additions. The eighth update deletes the counter with that read's context.
     let updates = [100, 200, 300, 400, 600, 700, 800, 5_500]

@@ -43,8 +43,7 @@ impl Host {
         message: Message,
         accept: fn(&mut Self, Envelope<'_>, Message) -> Result<(), HostError>,
     ) -> Handled {
-        let header = envelope.header;
-        let sender = header.sender;
+        let sender = envelope.header.sender;
         if self.installer.is_repairing() && matches!(sender, Sender::Replica(_)) {
             return Ok(Some(DropReason::Repairing));
         }
@@ -63,16 +62,32 @@ impl Host {
         }
 
         self.clients.on_message(envelope);
-        let is_foreign = matches!(sender, Sender::FrontEnd(_))
+        match self.decide(envelope, &message)? {
+            Decision::Accept => accept(self, envelope, message)?,
+            Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
+            Decision::Hold => self.hold(envelope, message),
+            Decision::Drop(reason) => return Ok(Some(reason)),
+        }
+        Ok(None)
+    }
+
+    /// Asks the admission about a message.
+    pub(super) fn decide(
+        &mut self,
+        envelope: Envelope<'_>,
+        message: &Message,
+    ) -> Result<Decision, HostError> {
+        let header = envelope.header;
+        let is_foreign = matches!(header.sender, Sender::FrontEnd(_))
             && self.cx.outbox.codec().names_other_cluster(header);
         let is_installing = self.role.is_member() && self.installer.is_installing();
-        let reads_overdue = self.reads_overdue(&message);
+        let reads_overdue = self.reads_overdue(message);
         let candidate = admission::Candidate {
             envelope,
-            message: &message,
+            message,
             is_foreign,
             is_installing,
-            has_unreachable_dependency: self.has_unreachable_dependency(&message),
+            has_unreachable_dependency: self.has_unreachable_dependency(message),
             is_stopping: self.handover.is_some(),
             is_outvoted: self.audits.is_outvoted(),
             reads_overdue,
@@ -81,13 +96,7 @@ impl Host {
             can_order: self.peers.can_order(envelope.now),
         };
 
-        match self.admission.check(&mut self.cx, &candidate, &self.lifecycle)? {
-            Decision::Accept => accept(self, envelope, message)?,
-            Decision::Refuse(id, denial) => self.refuse(id, denial, Some(&message)),
-            Decision::Hold => self.hold(envelope, message),
-            Decision::Drop(reason) => return Ok(Some(reason)),
-        }
-        Ok(None)
+        self.admission.check(&mut self.cx, &candidate, &self.lifecycle)
     }
 
     /// Holds an update, and asks the peers for the records on which it depends.

@@ -181,7 +181,10 @@ impl Api {
             is_private: self.credentials.is_private(),
         };
 
+        // A query can block one thread, and pings must still be answered.
+        let threads = thread::available_parallelism().map_or(1, usize::from).max(2);
         let runtime = runtime::Builder::new_multi_thread()
+            .worker_threads(threads)
             .thread_name("api")
             .thread_stack_size(STACK_BYTES)
             .enable_all()
@@ -473,9 +476,35 @@ mod tests {
         assert!(order[..=2 * threads].contains(&"modest"), "{order:?}");
     }
 
+    /// Returns a member in which the key `a` has this value, a further API for it, and the session token of
+    /// the write.
+    fn member_with_api(value: &str) -> (Cluster, Api, String) {
+        let cluster = Cluster::start::<Store>(1, &open_to_all());
+        let token = cluster.ask(0, "PUT kv/a", &[], value).session;
+        let (config, replica) = (cluster.configs[0].clone(), cluster.replicas[0].clone());
+        let service = ServiceVTable::for_service::<Store>();
+        (cluster, Api::new(service, config, &open_to_all(), Some(replica)).unwrap(), token)
+    }
+
+    #[tokio::test]
+    async fn answers_of_first_tries_are_charged() {
+        let (_cluster, api, token) = member_with_api(&"v".repeat(BODY_BYTES_FREE));
+        let _held = api.sessions.response_memory().try_acquire("", 96 << 20).unwrap();
+        let queries = json!([[token, [{ "get": "a" }]]]).to_string();
+
+        loop {
+            let response = ask(&api, "POST queries", "", queries.clone()).await;
+            if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+                break;
+            }
+            let body = to_bytes(response.into_body(), usize::MAX).await.unwrap();
+            assert_eq!(body, "[null]\n", "only a busy member needs no memory");
+        }
+    }
+
     #[tokio::test]
     async fn many_keys_in_a_small_body_are_charged() {
-        let (_cluster, api, _) = cluster_and_gateway();
+        let (_cluster, api, token) = member_with_api("1");
         let _held = api.sessions.charge_parsed("", 48 << 20).unwrap();
 
         for (count, status) in [(1, StatusCode::OK), (100, StatusCode::SERVICE_UNAVAILABLE)] {
@@ -485,8 +514,10 @@ mod tests {
 
             let query = ask(&api, "POST query", "", json!({ "read": keys }).to_string()).await;
             let update = ask(&api, "POST update", "", batch.to_string()).await;
+            let gets = keys.iter().map(|key| json!({ "get": key })).collect::<Vec<_>>();
+            let queries = ask(&api, "POST queries", "", json!([[token, gets]]).to_string()).await;
 
-            assert_eq!([query.status(), update.status()], [status; 2]);
+            assert_eq!([query.status(), update.status(), queries.status()], [status; 3]);
         }
     }
 }

@@ -162,7 +162,7 @@ async fn admit_unless_hanging(State(api): Api, request: Request, next: Next) -> 
         return admit(&api, request, next).await;
     }
 
-    let is_update = !request.method().is_safe() && path != "/v1/query";
+    let is_update = !request.method().is_safe() && !matches!(path, "/v1/query" | "/v1/queries");
     match api.local_replica().run_unless_hanging(is_update, admit(&api, request, next)).await {
         Ok(response) => response,
         Err(problem) => (Extension(Hanging), problem).into_response(),

@@ -2,14 +2,14 @@
 //!
 //! The server is a client of its cluster: each request borrows a session from a pool, and any replica can
 //! answer it. So the same code runs inside a replica and in a *gateway*, a process that serves the API but
-//! holds no data.
+//! holds no data. Only a member's API first tries whether its own replica can answer at once.
 //!
 //! There are two kinds of token. An *access token* authenticates a client, and a *session token* records the
 //! updates that the client has seen.
 //!
 //! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`, `socket_owner.rs`.
 //! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `quota.rs`.
-//! - Handlers: `routes.rs`, `store.rs`, `watch/`.
+//! - Handlers: `routes.rs`, `store.rs`, `first_try.rs`, `watch/`.
 //! - Health: `readiness.rs`, `local_replica.rs`.
 //! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`, `cookies.rs`, `unreachable.rs`.
 //! - Request headers: `idempotency.rs`, `preconditions.rs`, `versions.rs`, `strict.rs`.
@@ -27,6 +27,7 @@ mod cookies;
 mod credentials;
 mod data_page;
 mod description;
+mod first_try;
 mod idempotency;
 mod listener;
 mod local_replica;

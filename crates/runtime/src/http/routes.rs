@@ -1,14 +1,14 @@
 //! The router, and the handlers that work with any service. `store.rs` has the key-value handlers, and
 //! `openapi.json` describes all routes.
 //!
-//! Each handler borrows a session from the pool (`sessions.rs`), and merges the client's session tokens into
-//! it (`session_tokens.rs`). An *ordered* update goes through consensus. `idempotency.rs` explains retries
-//! and checked updates.
+//! Unless its request is answered at once (`first_try.rs`), a handler borrows a session from the pool
+//! (`sessions.rs`), and merges the client's session tokens into it (`session_tokens.rs`). An *ordered* update
+//! goes through consensus. `idempotency.rs` explains retries and checked updates.
 
 use crate::http::{
     access::Rights,
     bodies::{Answered, Empty, Recorded, ReplicaStatus, Replicas},
-    data_page, description, idempotency,
+    data_page, description, first_try, idempotency,
     middleware::{BODY_BYTES_FREE, BODY_TIMEOUT, BodyMemory, charge_response},
     preconditions::{self, has_preconditions},
     problem::Problem,
@@ -80,6 +80,7 @@ pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> 
     let with_data = Router::new()
         .route("/v1/update", post(update))
         .route("/v1/query", post(query))
+        .route("/v1/queries", post(queries))
         .route("/v1/kv", get(store::entries).delete(store::delete_prefix))
         .route("/v1/kv/{*key}", get(store::read).put(store::write).delete(store::delete))
         .route("/v1/elements/{*key}", get(store::elements))
@@ -177,6 +178,15 @@ async fn query(
         Ok(seen.respond(json_body(body)?))
     })
     .await
+}
+
+async fn queries(
+    State(api): Api,
+    rights: Rights,
+    Extension(version): Extension<ClientVersion>,
+    body: Body,
+) -> Result {
+    first_try::queries(&api, &rights, &version, body).await
 }
 
 /// Parses an update or a query. A large one waits for its turn, because no quota covers its JSON tree, which
@@ -377,7 +387,7 @@ fn build_response(
         }
         Err(error) => return Err(problem_of_update(error, &sent.op, rights)),
     };
-    api.note_served(session);
+    api.note_served(&session.seen());
 
     let mut recorded = Recorded { id: ack.id, position: None, outcome: None };
     if sent.is_ordered {
@@ -425,14 +435,17 @@ pub async fn run_query(
     query: ErasedQuery,
     respond: impl Fn(ErasedAnswer, SessionTokens) -> Result,
 ) -> Result {
-    rights.check_read(&ErasedService::keys_of_query(&query))?;
-    let _key_memory = charge_keys(api, rights, ErasedService::keys_of_query(&query).len())?;
+    let keys = ErasedService::keys_of_query(&query);
+    rights.check_read(&keys)?;
+    let _key_memory = charge_keys(api, rights, keys.len())?;
+    drop(keys);
+
     let (name, memory) = (rights.token_name(), api.response_memory());
     let mut reserved = None;
     let mut waiting_since = None;
 
     loop {
-        let (answer, bytes, seen) = send_query(api, rights, headers, query.clone()).await?;
+        let (answer, bytes, seen) = send_query(api, rights, headers, &query).await?;
         let mut needed = ANSWER_COPIES * bytes;
         if bytes > BODY_BYTES_FREE {
             // A request that has waited keeps its place, even if its answer has grown a little meanwhile.
@@ -460,25 +473,41 @@ pub async fn run_query(
 
 /// Charges the keys of an update or a query. Their text counts with the body, but many short keys take far
 /// more memory than their JSON.
-fn charge_keys(api: &Sessions, rights: &Rights, count: usize) -> Result<Option<Permit>> {
+pub fn charge_keys(api: &Sessions, rights: &Rights, count: usize) -> Result<Option<Permit>> {
     api.charge_parsed(rights.token_name(), OPERATION_COPIES * KEY_OVERHEAD_BYTES * count)
 }
 
-/// Sends a query with a borrowed session. Returns the answer, its encoded size in bytes, and the token.
+/// Returns the answer to a query, its encoded size in bytes, and the token.
 async fn send_query(
     api: &Arc<Sessions>,
     rights: &Rights,
     headers: &HeaderMap,
-    query: ErasedQuery,
+    query: &ErasedQuery,
 ) -> Result<(ErasedAnswer, usize, SessionTokens)> {
     let is_fresh = is_true(headers, FRESH)?;
+    if !is_fresh && let Some(answered) = first_try::query(api, headers, query).await {
+        return Ok(answered);
+    }
+
+    // This future is large, and most requests would only copy it.
+    Box::pin(query_with_session(api, rights, headers, query.clone(), is_fresh)).await
+}
+
+/// Sends a query with a borrowed session.
+async fn query_with_session(
+    api: &Arc<Sessions>,
+    rights: &Rights,
+    headers: &HeaderMap,
+    query: ErasedQuery,
+    is_fresh: bool,
+) -> Result<(ErasedAnswer, usize, SessionTokens)> {
     let (session, seen) = begin(api, rights, headers, is_fresh).await?;
     let request = ApiRequest::Query { query, is_fresh, tokens: seen.source() };
     let mut session = session.prepare(request.preparation()).await?;
 
     let operation = request.into_operation().expect("only an update can lack a token");
     let (answer, bytes) = session.send_query(operation).await?;
-    api.note_served(&session);
+    api.note_served(&session.seen());
     Ok((answer, bytes, seen.after(&session)))
 }
 
@@ -565,14 +594,18 @@ pub fn json_body(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
     })
 }
 
-/// Reads the body of a request. `middleware.rs` limits its duration, and its size to `bytes_max`.
+/// Reads the body of a request, which may have at most `bytes_max`. `middleware.rs` limits its duration.
 pub async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(body.size_hint().lower().try_into().unwrap_or(0));
 
     // Copy each part as it arrives, because even a one-byte part can keep a whole read buffer alive.
     let mut parts = body.into_data_stream();
     while let Some(part) = parts.next().await {
-        bytes.extend_from_slice(&part.map_err(|error| body_error(&error, bytes_max))?);
+        let part = part.map_err(|error| body_error(&error, bytes_max))?;
+        if bytes.len() + part.len() > bytes_max {
+            return Err(Problem::body_too_large(bytes_max));
+        }
+        bytes.extend_from_slice(&part);
     }
     Ok(bytes)
 }

@@ -10,12 +10,13 @@ use crate::http::{cookies, problem::Problem, sessions::Session};
 use axum::{
     body::Body,
     http::{HeaderMap, HeaderName, HeaderValue, header::CONTENT_TYPE},
-    response::{IntoResponse, Response},
+    response::Response,
 };
 use chinwag_node::{
     client::pool::{Preparation, TokenSource},
     wire::{SessionError, SessionToken},
 };
+use chinwag_proto::causal::Timestamp;
 use chinwag_service::store::ReadContext;
 
 /// The header with the session tokens, separated by commas.
@@ -40,31 +41,46 @@ impl SessionTokens {
         session: &Session,
         cluster: &str,
     ) -> Result<Self, Problem> {
-        let all = |name| headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-        let mut is_empty = true;
-        let mut merge = |token: &str| {
+        let (tokens, seen) = Self::find(headers, cluster);
+        for token in tokens {
             let merged = token.parse().and_then(|token: SessionToken| session.merge_token(&token));
-            is_empty &= merged.is_err();
-            merged
-        };
-
-        let (mut source, mut follows_burst) = (TokenSource::Header, false);
-        if headers.contains_key(SESSION) {
-            let tokens = all(SESSION).flat_map(|value| value.split(',')).map(str::trim);
-            for token in tokens.filter(|token| !token.is_empty()) {
-                merge(token).map_err(|error| Problem::from(error).at("Chinwag-Session"))?;
-            }
-        } else {
-            let (tokens, is_marked) = cookies::tokens(headers, cluster);
-            (source, follows_burst) = (TokenSource::Cookie, is_marked);
-            for token in tokens {
+            match merged {
+                Ok(()) => {}
                 // Every invalid cookie gets status 410, because only that status deletes the cookies.
-                merge(token).map_err(|_| Problem::from(SessionError::NotIssued).at("Cookie"))?;
+                Err(_) if seen.source == TokenSource::Cookie => {
+                    return Err(Problem::from(SessionError::NotIssued).at("Cookie"));
+                }
+                Err(error) => return Err(Problem::from(error).at("Chinwag-Session")),
             }
         }
+        Ok(seen)
+    }
 
-        let source = if is_empty { TokenSource::None } else { source };
-        Ok(Self { source, follows_burst, token: None, context: ReadContext::default() })
+    /// Returns the unverified tokens of a request. Returns `None` if one is malformed, or if the request must
+    /// catch up with the site.
+    pub fn for_first_try(headers: &HeaderMap, cluster: &str) -> Option<(Vec<SessionToken>, Self)> {
+        let (tokens, seen) = Self::find(headers, cluster);
+        if seen.is_empty() || seen.follows_burst {
+            return None;
+        }
+
+        let tokens = tokens.into_iter().map(|token| token.parse().ok());
+        Some((tokens.collect::<Option<_>>()?, seen))
+    }
+
+    /// Returns the texts of the tokens in the header, or else in the cookies.
+    fn find<'a>(headers: &'a HeaderMap, cluster: &str) -> (Vec<&'a str>, Self) {
+        let mut values = headers.get_all(SESSION).into_iter().peekable();
+        let (tokens, source, follows_burst) = if values.peek().is_some() {
+            let tokens = values.filter_map(|value| value.to_str().ok()).flat_map(split_tokens);
+            (tokens.collect(), TokenSource::Header, false)
+        } else {
+            let (tokens, is_marked) = cookies::tokens(headers, cluster);
+            (tokens, TokenSource::Cookie, is_marked)
+        };
+
+        let source = if tokens.is_empty() { TokenSource::None } else { source };
+        (tokens, Self { source, follows_burst, token: None, context: ReadContext::default() })
     }
 
     /// Makes up for a token that the browser may have lost, by a catch-up with the site.
@@ -84,10 +100,12 @@ impl SessionTokens {
 
     /// Adds the token of the session, which covers the updates that the client sees with this response.
     pub fn after(self, session: &Session) -> Self {
-        Self {
-            context: ReadContext::from_timestamp(session.seen()),
-            ..self.with_token(session.dated_token())
-        }
+        self.with_context(session.seen()).with_token(session.dated_token())
+    }
+
+    /// Sets the updates that the response reflects.
+    pub fn with_context(self, seen: Timestamp) -> Self {
+        Self { context: ReadContext::from_timestamp(seen), ..self }
     }
 
     /// Returns the timestamp of the answer, with which a later write can replace exactly the values read.
@@ -102,12 +120,7 @@ impl SessionTokens {
 
     /// Makes a response with this JSON.
     pub fn respond(self, body: impl Into<Vec<u8>>) -> Response {
-        let mut body = body.into();
-        // A final line break, for people at a terminal.
-        body.push(b'\n');
-
-        let headers = [(CONTENT_TYPE, HeaderValue::from_static("application/json"))];
-        self.attach((headers, Body::from(body)).into_response())
+        self.attach(json_response(body.into()))
     }
 
     /// Adds the token to a response. `middleware.rs` copies it into a cookie.
@@ -118,4 +131,23 @@ impl SessionTokens {
         }
         response
     }
+}
+
+/// Makes a response with this JSON, and without a token.
+pub fn json_response(mut body: Vec<u8>) -> Response {
+    // A final line break, for people at a terminal.
+    body.push(b'\n');
+
+    let mut response = Response::new(Body::from(body));
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// Parses tokens that are separated by commas. Returns `None` if one of them is malformed.
+pub fn parse_tokens(text: &str) -> Option<Vec<SessionToken>> {
+    split_tokens(text).map(|token| token.parse().ok()).collect()
+}
+
+fn split_tokens(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|token| !token.is_empty())
 }

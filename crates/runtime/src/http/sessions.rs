@@ -23,6 +23,7 @@ use crate::{
         watch::gateway::Home,
     },
     quic::{IN_PROCESS, InProcess},
+    server::shared_host::SharedHost,
     telemetry::ApiMetrics,
 };
 use axum::{extract::State, http::StatusCode};
@@ -266,9 +267,15 @@ impl Sessions {
         2 * self.config.value_bytes_max.unwrap_or(VALUE_BYTES_DEFAULT)
     }
 
-    /// Notes that the cluster has answered a request of this session.
-    pub fn note_served(&self, session: &Session) {
-        self.pool().record_served(&session.seen());
+    /// The host of the member in this process, if there is one.
+    pub fn shared_host(&self) -> Option<&SharedHost> {
+        self.member?;
+        Some(&self.in_process.as_ref()?.host)
+    }
+
+    /// Notes that the cluster has answered a session that has now seen these updates.
+    pub fn note_served(&self, seen: &Timestamp) {
+        self.pool().record_served(seen);
     }
 
     /// Notes that a request has failed because no replica can get all of these updates.
@@ -554,7 +561,7 @@ impl Session {
 
         session.adopt_catch_up(&result?);
         // The site has these updates, so the client's next request need not queue with those that block.
-        session.sessions.note_served(&session);
+        session.sessions.note_served(&session.seen());
         Ok(session)
     }
 

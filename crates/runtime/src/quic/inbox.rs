@@ -4,7 +4,7 @@
 //! (see `join_channel` in `endpoint.rs`). Messages from replicas have channel zero.
 
 use super::{endpoint::split_channel, lock};
-use crate::net::SystemClock;
+use crate::{net::SystemClock, server::shared_host::SharedHost};
 use chinwag_node::{
     transport::{Address, Clock, DelayMeter, Delays, FairQueue, Lane, Link, Queued},
     wire::payload::is_read,
@@ -123,6 +123,8 @@ impl State {
 #[derive(Clone, Default)]
 pub struct InProcess {
     pub(super) replica: Arc<Inbox>,
+    /// The replica itself, for the requests that it can answer at once.
+    pub(crate) host: Arc<SharedHost>,
     /// The inbox of each session, by its channel.
     pub(super) sessions: Arc<Mutex<BTreeMap<u64, Arc<Inbox>>>>,
 }

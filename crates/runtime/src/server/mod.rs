@@ -9,7 +9,7 @@
 //! - `own_address.rs` finds this machine in a shared config file.
 //! - `migration.rs` and `read_replica_directory.rs` prepare the data directory.
 //! - `earlier_starts.rs` detects edits of the config file.
-//! - `http.rs` starts the HTTP servers.
+//! - `http.rs` starts the HTTP servers, and `shared_host.rs` lends them the host.
 
 // An `as` cast can change a number silently, which would corrupt the data that this module writes.
 #![deny(clippy::cast_possible_truncation, clippy::cast_possible_wrap, clippy::cast_sign_loss)]
@@ -23,6 +23,8 @@ pub mod joining;
 pub mod migration;
 pub mod own_address;
 mod read_replica_directory;
+#[cfg_attr(not(feature = "http"), expect(dead_code, reason = "only the API borrows the host"))]
+pub(crate) mod shared_host;
 mod typed;
 
 use chinwag_node::protocol::ServiceVTable;
@@ -265,8 +267,10 @@ impl ErasedServer {
 
     /// Serves like [`Self::run`], and returns the reason if the replica has ended by itself.
     fn run_to_exit(self) -> Result<Option<Exit>, ServerError> {
+        let shared = self.transport.in_process().host;
+        let mut host = shared.hold(self.host, self.clock, self.transport.waker());
         // The other fields live until this function returns, and so do the HTTP servers.
-        let Self { config, mut host, mut transport, clock, health, stop, reload, .. } = self;
+        let Self { config, mut transport, clock, health, stop, reload, .. } = self;
         #[cfg(feature = "http")]
         let mut http = self.http;
         #[cfg(feature = "http")]

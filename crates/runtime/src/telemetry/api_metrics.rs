@@ -23,6 +23,8 @@ pub struct ApiMetrics {
     requests: Family<(Route, Status), Counter>,
     durations: Family<Route, Histogram>,
     watches: Gauge,
+    answered_at_once: Counter,
+    not_answered_at_once: Counter,
 }
 
 /// Counts as one open watch until it is dropped.
@@ -37,6 +39,8 @@ impl Default for ApiMetrics {
             requests: Family::default(),
             durations: Family::new_with_constructor(seconds),
             watches: Gauge::default(),
+            answered_at_once: Counter::default(),
+            not_answered_at_once: Counter::default(),
         }
     }
 }
@@ -47,6 +51,12 @@ impl ApiMetrics {
         let route = [("method", method), ("route", route)];
         self.requests.get_or_create(&(route, [("status", status)])).inc();
         self.durations.get_or_create(&route).observe(time.as_secs_f64());
+    }
+
+    /// Counts the first tries of queries that have got an answer, and those that need an ordinary call.
+    pub fn record_first_tries(&self, answered: usize, missed: usize) {
+        self.answered_at_once.inc_by(answered as u64);
+        self.not_answered_at_once.inc_by(missed as u64);
     }
 
     /// Counts a watch as open until the returned guard is dropped.
@@ -63,6 +73,10 @@ impl ApiMetrics {
     }
 
     pub(super) fn register(&self, registry: &mut Registry) {
+        let help = "Queries of the HTTP API that this member answered at their first try";
+        registry.register("api_first_try_answers", help, self.answered_at_once.clone());
+        let help = "First tries of the HTTP API that got no answer, and so needed an ordinary call";
+        registry.register("api_first_try_misses", help, self.not_answered_at_once.clone());
         registry.register("api_requests", "Responses of the HTTP API", self.requests.clone());
         let help = "Time from the head of a request until its response is ready";
         registry.register_with_unit("api_request", help, Unit::Seconds, self.durations.clone());

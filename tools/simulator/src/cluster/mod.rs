@@ -9,6 +9,7 @@
 //! - [`faults`] injects the faults, and [`restarts`] stops and recovers hosts.
 //! - [`clients`] runs the clients of the plan. *External* clients are run by a test or by `end_to_end/`
 //!   instead.
+//! - `first_tries.rs` lends a host to the HTTP API in its process.
 //! - [`connections`] advances the simulated connections, and [`checks`] reports each step to the checker.
 
 use crate::{
@@ -51,6 +52,7 @@ pub mod checks;
 pub mod clients;
 pub mod connections;
 pub mod faults;
+pub(crate) mod first_tries;
 pub mod restarts;
 
 /// The first three bytes of the IP addresses of machines outside the cluster.
@@ -505,12 +507,18 @@ impl<C: Checker> Cluster<C> {
         let bug = self.config.bug;
         let codec = self.codec;
         let mut skips_commit = false;
+        let durable_ts = host.state().durable.value_ts().clone();
+        let mut early_answer = None;
         let handle = || {
             update_addresses(host, &mut node.known_members);
             for Queued { from, bytes, .. } in &inputs {
                 if !is_ignored(bug, &codec, bytes)? {
                     host.handle_input(time, Input::Message { from: *from, bytes })?;
                 }
+            }
+
+            if let Some(first_try) = node.last_first_try.as_ref().filter(|_| !inputs.is_empty()) {
+                early_answer = first_try.run(host, time);
             }
 
             let needs_commit = host.needs_commit()
@@ -541,6 +549,9 @@ impl<C: Checker> Cluster<C> {
         self.counts.batched += u64::from(inputs.len() > 1);
         if skips_commit {
             self.check_skipped_commit(id);
+        }
+        if early_answer.is_some_and(|answered| !durable_ts.covers(&answered.ts)) {
+            self.fail("an answer shows only durable updates");
         }
         let has_ended = !matches!(result, Ok(Output { exit: None, .. }));
         let unreadable = self.on_step(id, has_ended);

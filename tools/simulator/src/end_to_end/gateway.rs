@@ -10,6 +10,7 @@ use super::{
     connection::{Completed, Connection},
 };
 use crate::{
+    cluster::first_tries::{Answered, FirstTry},
     end_to_end::ledger::{Entry, First},
     outcome::Feature,
     random::Random,
@@ -26,7 +27,7 @@ use chinwag_node::{
     wire::{SessionError, SessionToken},
 };
 use chinwag_proto::{
-    causal::ReplicaId,
+    causal::{ReplicaId, RequestId},
     membership::{MemberName, Timeline},
     service::Order,
 };
@@ -130,6 +131,10 @@ impl Gateway {
 
     /// Begins to serve a request. Its response comes from [`Gateway::poll`].
     pub fn accept(&mut self, cluster: &mut Replicas, user: u16, request: &Request) {
+        if let Some(response) = self.first_try(cluster, request) {
+            return self.responses.push((user, response));
+        }
+
         let mut connection = self.borrow(cluster);
         for token in &request.tokens {
             let merged = token.parse().and_then(|token| connection.session.merge_token(&token));
@@ -181,6 +186,23 @@ impl Gateway {
             request: Some(request),
             stage,
         });
+    }
+
+    /// Returns the response to a query that the member in this process can answer at once.
+    fn first_try(&self, cluster: &mut Replicas, request: &Request) -> Option<Response> {
+        let (Some(_), Body::Query { query, is_fresh: false }) = (self.member, &request.body) else {
+            return None;
+        };
+
+        let tokens =
+            request.tokens.iter().map(|token| token.parse().ok()).collect::<Option<_>>()?;
+        let first_try = FirstTry { tokens, query: ErasedQuery::new::<First>(*query) };
+        let Answered { answer, ts, token } =
+            cluster.first_try(ReplicaId(self.number), first_try)?;
+
+        // Users do not see the identifier of a query.
+        let output = Output::Answer { id: RequestId::in_model(0, 0), answer, ts };
+        Some(Response::Completed(Ok(output), Some(token)))
     }
 
     /// Takes a session from the pool, or opens a new one.

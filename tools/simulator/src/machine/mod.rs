@@ -10,7 +10,7 @@ pub mod damage;
 pub mod disk;
 
 use crate::{
-    cluster::{machine_of, node_address},
+    cluster::{first_tries::FirstTry, machine_of, node_address},
     end_to_end::ledger::POISON,
     machine::disk::{SharedCell, SimDisk, SimStorage, Written},
     outcome::Feature,
@@ -322,6 +322,8 @@ pub struct Node {
     pub written: Written,
     /// Messages that wait for the next step.
     pub inbox: VecDeque<Queued>,
+    /// The last query that the API in its process has tried to answer at once.
+    pub(crate) last_first_try: Option<FirstTry>,
     /// How busy the replica is, on the clock of the run.
     pub meter: DelayMeter,
     /// Set if the replica has lost state, and so must stop when it hears from its peers.
@@ -407,6 +409,7 @@ impl Node {
             own_records_sent: 0,
             written: SharedCell::default(),
             inbox: VecDeque::new(),
+            last_first_try: None,
             suspect: None,
             due: None,
             wake_at: Duration::ZERO,

@@ -7,15 +7,17 @@
 //! The HTTP API in `chinwag-runtime` makes requests wait for a free session, and enforces the limits for each
 //! client. `idempotency.rs` parses the header `Idempotency-Key`, and `knowledge.rs` passes what one session
 //! has learnt about the cluster on to the others. `cursor_guard.rs` keeps a gateway's watches from
-//! splitting the sessions of their clients.
+//! splitting the sessions of their clients. `local.rs` verifies the tokens of requests that need no session.
 
 mod cursor_guard;
 mod idempotency;
 mod knowledge;
+mod local;
 
 pub use cursor_guard::{CursorCheck, CursorGuard};
 pub use idempotency::{KEY_LENGTH_MAX, parse_idempotency_key};
 pub use knowledge::SharedKnowledge;
+pub(crate) use local::LocalTokens;
 
 use crate::{
     client::{CausalContext, ClientError, IdempotencyKey, Operation, REQUEST_TIMEOUT, TokenReuse},

@@ -7,6 +7,7 @@ mod conditions;
 mod credentials;
 mod disconnects;
 mod embedded;
+mod first_tries;
 mod limits;
 mod monitoring;
 mod panics;

@@ -3,6 +3,7 @@
 use crate::{
     http::{Api, Settings},
     net,
+    quic::InProcess,
     server::{Server, ServerOptions, creation},
 };
 use chinwag_node::{config::Config, protocol::ServiceVTable, replica::Subscriptions};
@@ -29,7 +30,7 @@ pub fn open_to_all() -> Settings {
 pub fn serve<S: Service>(
     config: &Config,
     settings: &Settings,
-    replica: Option<(crate::quic::InProcess, Subscriptions)>,
+    replica: Option<(InProcess, Subscriptions)>,
 ) -> String {
     let api =
         Api::new(ServiceVTable::for_service::<S>(), config.clone(), settings, replica).unwrap();
@@ -44,6 +45,8 @@ pub fn serve<S: Service>(
 pub struct Cluster {
     pub urls: Vec<String>,
     pub configs: Vec<Config>,
+    /// The channels to the replicas as they were first started, for further APIs.
+    pub replicas: Vec<(InProcess, Subscriptions)>,
     stop: Vec<Arc<AtomicBool>>,
     _directory: tempfile::TempDir,
 }
@@ -97,15 +100,16 @@ impl Cluster {
         }
         creation::create(ServiceVTable::for_service::<S>(), &configs).unwrap();
 
+        let mut replicas = Vec::new();
         for config in &configs {
             let server = Server::<S>::start(config.clone(), ServerOptions::default()).unwrap();
             stop.push(server.stop_flag());
-            let replica = Some((server.erased.in_process(), server.erased.subscriptions()));
+            replicas.push((server.erased.in_process(), server.erased.subscriptions()));
             thread::spawn(|| server.run());
-            urls.push(serve::<S>(config, settings, replica));
+            urls.push(serve::<S>(config, settings, replicas.last().cloned()));
         }
 
-        Self { urls, configs, stop, _directory: directory }
+        Self { urls, configs, replicas, stop, _directory: directory }
     }
 
     /// Asks a replica to stop.
