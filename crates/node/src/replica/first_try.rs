@@ -119,10 +119,24 @@ impl FirstTry<'_> {
         Some((answer, bytes))
     }
 
+    /// Returns the updates that the host has applied.
+    pub fn value_ts(&self) -> &Timestamp {
+        &self.value_ts
+    }
+
     /// Ends the first try, and returns the timestamp of its answers with the token for that.
     pub fn finish(self) -> (Timestamp, SessionToken) {
         let token = self.issue(&self.value_ts, /* is_for_update */ false);
         (self.value_ts, token)
+    }
+
+    /// Returns the token for a client that is about to send an update with an idempotency key. It equals that
+    /// of a session which has just asked this member for its status.
+    pub fn token_for_update(self) -> SessionToken {
+        // Only an update that must replace the latest values depends on more than its session has seen.
+        let replaces_latest = self.host.service().store_hooks.replaces_latest;
+        let seen = if replaces_latest { &self.value_ts } else { &self.prev };
+        self.issue(seen, /* is_for_update */ true)
     }
 
     fn issue(&self, seen: &Timestamp, is_for_update: bool) -> SessionToken {
@@ -232,6 +246,20 @@ mod tests {
 
         assert_eq!(found, [None, None, Some(1)]);
         assert!(!host.needs_commit() && host.state().causal.waiting.is_empty());
+    }
+
+    #[test]
+    fn update_of_a_counter_depends_only_on_its_session() {
+        let mut host = host();
+        receive_update(&mut host, 2);
+        host.commit(MS).unwrap();
+        let codec = config().codec;
+        let token = SessionToken::from_claims(codec.cluster, &[own_update().signed(secret())]);
+
+        let issued = host.first_try(MS, &[token]).unwrap().token_for_update();
+
+        let time = TokenTime { ms: 1_000_000, is_for_update: true };
+        assert_eq!(issued.claims(codec).unwrap(), [own_update().with_time(time).signed(secret())]);
     }
 
     /// Values may have expired while the process did not run.

@@ -266,7 +266,7 @@ mod tests {
     use chinwag_service::store::Store;
     use futures_util::{StreamExt, stream::FuturesUnordered};
     use serde_json::json;
-    use std::{collections::BTreeMap, fs, iter::from_fn};
+    use std::{collections::BTreeMap, fs, iter::from_fn, time::Instant};
 
     /// Returns an API without a cluster, and a request with a body of this size that needs none.
     fn api_and_request(bytes: usize) -> (Api, Request) {
@@ -484,6 +484,28 @@ mod tests {
         let (config, replica) = (cluster.configs[0].clone(), cluster.replicas[0].clone());
         let service = ServiceVTable::for_service::<Store>();
         (cluster, Api::new(service, config, &open_to_all(), Some(replica)).unwrap(), token)
+    }
+
+    #[tokio::test]
+    async fn token_for_an_update_needs_no_session() {
+        let (cluster, api, old) = member_with_api("1");
+        cluster.ask(0, "PUT kv/a", &[], "2");
+        // No session can be borrowed from now on.
+        api.close();
+
+        let end = Instant::now() + Duration::from_secs(60);
+        let mut response = ask(&api, "GET session", &old, String::new()).await;
+        while response.status() != StatusCode::OK && Instant::now() < end {
+            response = ask(&api, "GET session", &old, String::new()).await;
+        }
+
+        let token = response.headers()["Chinwag-Session"].to_str().unwrap();
+        let headers = [("Chinwag-Session", token), ("Idempotency-Key", "k")];
+        assert_eq!(cluster.ask(0, "PUT kv/a?ttl_ms=600000", &headers, "3").status, 200);
+        assert_eq!(
+            cluster.ask(0, "GET kv/a", &[], "").body,
+            json!({ "values": [{ "text": "3" }] })
+        );
     }
 
     #[tokio::test]

@@ -87,6 +87,22 @@ pub async fn query(
     Some((answer, bytes, seen.with_context(ts).with_token(token)))
 }
 
+/// Tries to issue the token of `GET /v1/session`.
+pub async fn token_for_update(api: &Sessions, headers: &HeaderMap) -> Option<SessionTokens> {
+    let host = api.shared_host()?;
+    let (tokens, seen) = SessionTokens::for_first_try(headers, api.cluster())?;
+
+    let issued = host.run(move |turn| {
+        let first_try = turn.host.first_try(turn.now, &tokens)?;
+        Some((first_try.value_ts().clone(), first_try.token_for_update()))
+    });
+    let (value_ts, token) = issued.await.flatten()?;
+
+    // The update that follows need not queue with those that may block.
+    api.note_served(&value_ts);
+    Some(seen.with_token(token))
+}
+
 /// Handles `POST /v1/queries`.
 pub async fn queries(
     api: &Sessions,

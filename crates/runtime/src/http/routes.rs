@@ -539,7 +539,20 @@ pub async fn begin(
 /// has the current period (the numbered window within which replicas recognise a retry), and the dependencies
 /// that an update without a key would get.
 async fn issue_session_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
-    let (mut session, mut seen) = begin(&api, &rights, &headers, false).await?;
+    let seen = match first_try::token_for_update(&api, &headers).await {
+        Some(seen) => seen,
+        None => Box::pin(token_from_session(&api, &rights, &headers)).await?,
+    };
+    Ok(seen.respond(json_body(json::write(&Empty {}))?))
+}
+
+/// Lets a borrowed session issue the token for an update.
+async fn token_from_session(
+    api: &Arc<Sessions>,
+    rights: &Rights,
+    headers: &HeaderMap,
+) -> Result<SessionTokens> {
+    let (mut session, mut seen) = begin(api, rights, headers, false).await?;
 
     if seen.is_empty() {
         session = session.share_catch_up(Some(Order::Causal)).await?;
@@ -554,10 +567,10 @@ async fn issue_session_token(State(api): Api, rights: Rights, headers: HeaderMap
         session.with_session(|session| session.check_tokens())?;
     } else {
         session.learn_period().await?;
-        seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
+        seen = SessionTokens::from_headers(headers, &session, api.cluster())?;
     }
 
-    Ok(seen.with_token(session.token_for_update()).respond(json_body(json::write(&Empty {}))?))
+    Ok(seen.with_token(session.token_for_update()))
 }
 
 /// Handles `GET /v1/replicas`, which reports the replicas that have applied all that the session has seen.
