@@ -208,6 +208,19 @@ impl SessionToken {
         Self(out.finish().expect("numbers can be encoded"))
     }
 
+    fn to_text(&self) -> String {
+        // Every HTTP response has a token, and `{:02x}` for each byte is many times slower.
+        let digit = |nibble: u8| if nibble < 10 { b'0' + nibble } else { b'a' - 10 + nibble };
+        let mut text = vec![0; TOKEN_PREFIX.len() + 2 * self.0.len()];
+        let (prefix, digits) = text.split_at_mut(TOKEN_PREFIX.len());
+
+        prefix.copy_from_slice(TOKEN_PREFIX.as_bytes());
+        for (pair, byte) in digits.as_chunks_mut().0.iter_mut().zip(&self.0) {
+            *pair = [digit(byte >> 4), digit(byte & 0xf)];
+        }
+        String::from_utf8(text).expect("digits are ASCII")
+    }
+
     /// Decodes the claims without verifying their signatures. The token of a session that never got a reply
     /// has none. Fails if the token is malformed or names another cluster.
     #[doc(hidden)]
@@ -249,17 +262,13 @@ impl SessionToken {
 
 impl fmt::Display for SessionToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Every HTTP response has a token, and `{:02x}` for each byte is several times slower.
-        let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
-        let digits = self.0.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 0xf)]);
-        f.write_str(TOKEN_PREFIX)?;
-        f.write_str(&digits.collect::<String>())
+        f.write_str(&self.to_text())
     }
 }
 
 impl From<SessionToken> for String {
     fn from(token: SessionToken) -> Self {
-        token.to_string()
+        token.to_text()
     }
 }
 
@@ -278,17 +287,12 @@ impl FromStr for SessionToken {
         let digits = text.strip_prefix(TOKEN_PREFIX).unwrap_or("").as_bytes();
         let (pairs @ [_, ..], []) = digits.as_chunks() else { return Err(SessionError::NotAToken) };
 
-        let value = |digit: u8| match digit {
-            b'0'..=b'9' => Ok(digit - b'0'),
-            b'a'..=b'f' => Ok(digit - b'a' + 10),
-            b'A'..=b'F' => Ok(digit - b'A' + 10),
-            _ => Err(SessionError::NotAToken),
-        };
-        let mut bytes = Vec::with_capacity(pairs.len());
-        for &[high, low] in pairs {
-            bytes.push(value(high)? * 16 + value(low)?);
+        // Neither loop ends early, so that the compiler can handle many digits in one instruction.
+        if !digits.iter().fold(true, |is_valid, digit| is_valid & digit.is_ascii_hexdigit()) {
+            return Err(SessionError::NotAToken);
         }
-        Ok(Self(bytes))
+        let value = |digit: u8| (digit & 0xf) + if digit.is_ascii_digit() { 0 } else { 9 };
+        Ok(Self(pairs.iter().map(|&[high, low]| value(high) * 16 + value(low)).collect()))
     }
 }
 
