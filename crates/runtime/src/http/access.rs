@@ -6,13 +6,9 @@ use crate::{
     telemetry::pages::INVALID_TOKENS,
     tls::{Sharing, open_secret},
 };
-use axum::{
-    extract::FromRequestParts,
-    http::{
-        HeaderMap, StatusCode, Uri,
-        header::{AUTHORIZATION, HOST, ORIGIN},
-        request::Parts,
-    },
+use axum::http::{
+    HeaderMap, StatusCode, Uri,
+    header::{AUTHORIZATION, HOST, ORIGIN},
 };
 use chinwag_node::{
     config::{Origin, from_secret_toml, secret_file_name},
@@ -93,8 +89,7 @@ impl fmt::Debug for Secret {
 
 /// The keys that a client may read and write, by their prefixes. The empty prefix matches every key.
 ///
-/// A server without tokens allows everything. Each handler takes this argument, because extracting it refuses
-/// unauthorised requests.
+/// A server without tokens allows everything.
 #[derive(Clone, Debug)]
 pub struct Rights {
     token: Option<Arc<Token>>,
@@ -225,15 +220,6 @@ impl Rights {
 
         changed.iter().try_for_each(|keys| check_prefix(&token.write, keys.prefix(), "write"))?;
         self.check_read(&ErasedService::keys_of_condition(op))
-    }
-}
-
-impl<T: Sync> FromRequestParts<T> for Rights {
-    type Rejection = Problem;
-
-    async fn from_request_parts(head: &mut Parts, _: &T) -> Result<Self, Problem> {
-        let rights = head.extensions.get::<Result<Self, Problem>>();
-        rights.expect("every request has passed the middleware").clone()
     }
 }
 

@@ -10,7 +10,7 @@ use crate::{
         listener::{HttpService, Listener, Listening},
         local_replica::LocalReplica,
         middleware, pages, readiness,
-        routes::routes,
+        router::Router,
         sessions::Sessions,
     },
     net::{self, STOP_POLL},
@@ -19,23 +19,18 @@ use crate::{
     telemetry::ApiMetrics,
     tls::Role,
 };
-use axum::{
-    Router,
-    extract::{ConnectInfo, Request},
-    routing::any_service,
-};
+use axum::routing::any_service;
 use chinwag_node::{config::Config, protocol::ServiceVTable, replica::Subscriptions};
 use hyper::server::conn::http1;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use std::{
-    io, mem,
+    io,
     net::SocketAddr,
     sync::{Arc, atomic::AtomicBool},
     thread,
     time::Duration,
 };
 use tokio::{net::TcpSocket, runtime};
-use tower::ServiceExt;
 use tracing::{info, warn};
 
 /// Maximum number of open connections.
@@ -105,10 +100,9 @@ impl Api {
             metrics.clone(),
         ));
 
-        let readiness = readiness::route(Arc::clone(&sessions), settings.pages.clone());
         let gateway_sessions = subscriptions.is_none().then(|| Arc::clone(&sessions));
-        let routes = routes(Arc::clone(&sessions), subscriptions).merge(readiness);
-        let service = middleware::wrap(routes, &sessions);
+        let router = Router::new(Arc::clone(&sessions), subscriptions, settings.pages.clone());
+        let service = middleware::service(router);
         Ok(Self { service, credentials, metrics, sessions, gateway_sessions })
     }
 
@@ -124,9 +118,8 @@ impl Api {
     }
 
     /// Returns a router for the paths below `/v1`.
-    pub(crate) fn router(&self) -> Router {
-        let service = self.service.clone().map_request(without_outer_extensions);
-        Router::new().route("/v1/{*path}", any_service(service))
+    pub(crate) fn router(&self) -> axum::Router {
+        axum::Router::new().route("/v1/{*path}", any_service(self.service.clone()))
     }
 
     /// Returns a flag that the API sets whenever it handles a [`Settings::reload`] request.
@@ -200,16 +193,6 @@ impl Api {
     }
 }
 
-/// Removes all request extensions except the address of the client, because our routes must not see the path
-/// parameters of an outer router.
-fn without_outer_extensions(mut request: Request) -> Request {
-    let outer = mem::take(request.extensions_mut());
-    if let Some(&from) = outer.get::<ConnectInfo<SocketAddr>>() {
-        request.extensions_mut().insert(from);
-    }
-    request
-}
-
 /// Starts a thread that reloads the credentials on request, because reading a file can block. The thread ends
 /// when the credentials are dropped.
 fn reload_in_background(credentials: &Arc<Credentials>) -> io::Result<()> {
@@ -259,6 +242,7 @@ mod tests {
     };
     use axum::{
         body::{Body, to_bytes},
+        extract::{ConnectInfo, Request},
         http::{StatusCode, header::RETRY_AFTER},
         response::Response,
     };
@@ -267,6 +251,7 @@ mod tests {
     use futures_util::{StreamExt, stream::FuturesUnordered};
     use serde_json::json;
     use std::{collections::BTreeMap, fs, iter::from_fn, time::Instant};
+    use tower::ServiceExt;
 
     /// Returns an API without a cluster, and a request with a body of this size that needs none.
     fn api_and_request(bytes: usize) -> (Api, Request) {
@@ -308,6 +293,28 @@ mod tests {
             .map(|token| from_fn(|| memory.try_acquire(token, 1 << 20)).collect::<Vec<_>>());
 
         assert_overloaded(api, request).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn body_has_a_deadline() {
+        let (api, request) = api_and_request(0);
+        let (mut head, _) = request.into_parts();
+        head.uri = "/v1/update".parse().unwrap();
+        let endless = Body::from_stream(futures_util::stream::pending::<io::Result<Vec<u8>>>());
+
+        let response = api.service.oneshot(Request::from_parts(head, endless)).await.unwrap();
+
+        assert_eq!(response.status(), StatusCode::REQUEST_TIMEOUT);
+    }
+
+    #[tokio::test]
+    async fn ping_needs_no_memory() {
+        let (api, _) = api_and_request(0);
+        let _held = api.sessions.response_memory().try_acquire("", 96 << 20).unwrap();
+
+        let ping = ask(&api, "HEAD openapi.json", "", String::new()).await;
+
+        assert_eq!(ping.status(), StatusCode::OK);
     }
 
     /// Returns a cluster in which the key `a` has a value, a gateway, and the session token of the write.

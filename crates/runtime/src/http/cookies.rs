@@ -10,10 +10,11 @@
 
 use crate::http::connections::lock;
 use axum::{
-    extract::{ConnectInfo, Request},
+    extract::ConnectInfo,
     http::{
         HeaderMap, HeaderValue,
         header::{COOKIE, SET_COOKIE, USER_AGENT},
+        request::Parts,
     },
 };
 use chinwag_proto::causal::ReplicaId;
@@ -89,8 +90,8 @@ impl IssuedCookies {
     }
 
     /// Finds the cookies of a request. `has_tls` says whether this server has decrypted it.
-    pub fn of_request(&self, request: &Request, cluster: &str, has_tls: bool) -> Cookies<'_> {
-        let headers = request.headers();
+    pub fn of_request(&self, request: &Parts, cluster: &str, has_tls: bool) -> Cookies<'_> {
+        let headers = &request.headers;
         let traits = (client_address(request), headers.get(USER_AGENT));
 
         let prefix = prefix(cluster);
@@ -170,9 +171,9 @@ fn find<'a>(headers: &'a HeaderMap, prefix: &str) -> impl Iterator<Item = (&'a s
 
 /// Returns the address of the browser, as far as the first proxy tells. Some proxies add its port, which
 /// varies.
-fn client_address(request: &Request) -> Option<IpAddr> {
-    let Some(forwarded) = request.headers().get("x-forwarded-for") else {
-        return request.extensions().get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
+fn client_address(request: &Parts) -> Option<IpAddr> {
+    let Some(forwarded) = request.headers.get("x-forwarded-for") else {
+        return request.extensions.get::<ConnectInfo<SocketAddr>>().map(|from| from.ip());
     };
     let first = forwarded.to_str().ok()?.split(',').next()?.trim();
     first.parse().ok().or_else(|| first.parse().ok().as_ref().map(SocketAddr::ip))
@@ -180,8 +181,8 @@ fn client_address(request: &Request) -> Option<IpAddr> {
 
 /// Returns whether a proxy or an outer server reports that the client has used TLS. The report is not
 /// verified, because a forged one harms only its sender.
-fn was_encrypted(request: &Request) -> bool {
-    let reported = request.headers().get("x-forwarded-proto").and_then(|value| value.to_str().ok());
-    let scheme = reported.and_then(|all| all.split(',').next()).or(request.uri().scheme_str());
+fn was_encrypted(request: &Parts) -> bool {
+    let reported = request.headers.get("x-forwarded-proto").and_then(|value| value.to_str().ok());
+    let scheme = reported.and_then(|all| all.split(',').next()).or(request.uri.scheme_str());
     scheme.is_some_and(|scheme| scheme.trim().eq_ignore_ascii_case("https"))
 }

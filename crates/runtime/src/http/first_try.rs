@@ -11,6 +11,7 @@ use crate::{
         access::Rights,
         middleware::{BODY_BYTES_FREE, charge_response},
         problem::Problem,
+        router::Call,
         routes::{ANSWER_COPIES, Result, charge_keys, json_body, read_body},
         session_tokens::{SessionTokens, json_response, parse_tokens},
         sessions::Sessions,
@@ -105,8 +106,7 @@ pub async fn token_for_update(api: &Sessions, headers: &HeaderMap) -> Option<Ses
 
 /// Handles `POST /v1/queries`.
 pub async fn queries(
-    api: &Sessions,
-    rights: &Rights,
+    Call { api, rights, .. }: Call<'_>,
     version: &ClientVersion,
     body: Body,
 ) -> Result {

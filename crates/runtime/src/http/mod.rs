@@ -8,8 +8,8 @@
 //! updates that the client has seen.
 //!
 //! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`, `socket_owner.rs`.
-//! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `quota.rs`.
-//! - Handlers: `routes.rs`, `store.rs`, `first_try.rs`, `watch/`.
+//! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `cors.rs`, `quota.rs`.
+//! - Handlers: `router.rs`, `routes.rs`, `store.rs`, `first_try.rs`, `watch/`.
 //! - Health: `readiness.rs`, `local_replica.rs`.
 //! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`, `cookies.rs`, `unreachable.rs`.
 //! - Request headers: `idempotency.rs`, `preconditions.rs`, `versions.rs`, `strict.rs`.
@@ -24,6 +24,7 @@ mod api;
 mod bodies;
 mod connections;
 mod cookies;
+mod cors;
 mod credentials;
 mod data_page;
 mod description;
@@ -37,6 +38,7 @@ mod preconditions;
 mod problem;
 mod quota;
 mod readiness;
+mod router;
 mod routes;
 mod session_tokens;
 mod sessions;

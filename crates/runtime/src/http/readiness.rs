@@ -8,7 +8,6 @@ use crate::{
     http::{pages::with_headers, sessions::Sessions},
     telemetry::pages::{Pages, Response},
 };
-use axum::{Router, routing::get};
 use chinwag_node::client::Scope;
 use std::{
     sync::Arc,
@@ -31,19 +30,28 @@ const FOLLOW_INTERVAL: Duration = Duration::from_secs(1);
 /// The path of the page.
 pub const PATH: &str = "/readyz";
 
-/// Returns the route for `/readyz`. With `pages`, it reports the readiness of the local replica. Without
-/// them, it reports whether the gateway reaches any replica.
-pub fn route(sessions: Arc<Sessions>, pages: Option<Pages>) -> Router {
-    let api = Arc::clone(&sessions);
-    let probe = Arc::new(Mutex::new(Probe { sessions, connection: None, last: None }));
-    let respond = move || async move {
-        with_headers(match (api.credentials().problem(), pages) {
+/// The handler of `/readyz`.
+pub struct Readiness {
+    api: Arc<Sessions>,
+    pages: Option<Pages>,
+    probe: Arc<Mutex<Probe>>,
+}
+
+impl Readiness {
+    /// With `pages`, the handler reports the readiness of the local replica. Without them, it reports whether
+    /// the gateway reaches any replica.
+    pub fn new(api: Arc<Sessions>, pages: Option<Pages>) -> Self {
+        let probe = Probe { sessions: Arc::clone(&api), connection: None, last: None };
+        Self { api, pages, probe: Arc::new(Mutex::new(probe)) }
+    }
+
+    pub async fn respond(&self) -> axum::response::Response {
+        with_headers(match (self.api.credentials().problem(), &self.pages) {
             (Some(problem), _) => Response::text(503, problem),
-            (None, Some(pages)) => replica_readiness(&pages),
-            (None, None) => gateway_readiness(probe).await,
+            (None, Some(pages)) => replica_readiness(pages),
+            (None, None) => gateway_readiness(Arc::clone(&self.probe)).await,
         })
-    };
-    Router::new().route(PATH, get(respond))
+    }
 }
 
 /// Probes the cluster forever, so that an idle gateway learns of new members before the old ones leave.

@@ -1,5 +1,5 @@
-//! The router, and the handlers that work with any service. `store.rs` has the key-value handlers, and
-//! `openapi.json` describes all routes.
+//! The handlers that work with any service. `store.rs` has the key-value handlers, and `router.rs` chooses
+//! among them.
 //!
 //! Unless its request is answered at once (`first_try.rs`), a handler borrows a session from the pool
 //! (`sessions.rs`), and merges the client's session tokens into it (`session_tokens.rs`). An *ordered* update
@@ -8,33 +8,29 @@
 use crate::http::{
     access::Rights,
     bodies::{Answered, Empty, Recorded, ReplicaStatus, Replicas},
-    data_page, description, first_try, idempotency,
+    first_try, idempotency,
     middleware::{BODY_BYTES_FREE, BODY_TIMEOUT, BodyMemory, charge_response},
     preconditions::{self, has_preconditions},
     problem::Problem,
     quota::Permit,
+    router::Call,
     session_tokens::SessionTokens,
-    sessions::{Api, KEY_OVERHEAD_BYTES, Session, Sessions},
-    store, strict,
-    versions::{self, ClientVersion, SERVICE_VERSION},
-    watch::{source::LocalSubscriptions, watch},
+    sessions::{KEY_OVERHEAD_BYTES, Session, Sessions},
+    store,
+    versions::ClientVersion,
 };
 use axum::{
-    Extension, Router,
-    body::{Body, Bytes, HttpBody},
-    extract::{Request, State},
-    http::{HeaderMap, StatusCode, header::CONTENT_TYPE, request::Parts},
-    middleware::{Next, from_fn, from_fn_with_state},
+    Extension,
+    body::{Body, HttpBody},
+    http::{HeaderMap, StatusCode, request::Parts},
     response::{IntoResponse, Response},
-    routing::{get, post},
 };
 use chinwag_node::{
     client::{
         ClientError, IdempotencyKey, Operation, Output, Scope, TokenReuse,
         pool::{ANSWER_TIMEOUT, ApiRequest, TokenSource, reveals_data},
     },
-    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, ServiceVTable, validate},
-    replica::Subscriptions,
+    protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ErasedService, validate},
     wire::{SessionError, SessionToken},
 };
 use chinwag_proto::{
@@ -51,12 +47,9 @@ use chinwag_service::{
 };
 use futures_util::StreamExt;
 use std::{
-    error::Error,
-    iter::successors,
-    sync::{Arc, LazyLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
-use tower_http::timeout::TimeoutError;
 
 /// How long the server waits for the status of the replicas.
 pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -72,95 +65,18 @@ const OPERATION_COPIES: usize = 2;
 
 pub type Result<T = Response> = std::result::Result<T, Problem>;
 
-/// Returns the router with all paths of the API.
-pub fn routes(sessions: Arc<Sessions>, subscriptions: Option<Subscriptions>) -> Router {
-    let service = sessions.service();
-    let openapi = Arc::new(LazyLock::new(move || Bytes::from(description::openapi(service))));
-
-    let with_data = Router::new()
-        .route("/v1/update", post(update))
-        .route("/v1/query", post(query))
-        .route("/v1/queries", post(queries))
-        .route("/v1/kv", get(store::entries).delete(store::delete_prefix))
-        .route("/v1/kv/{*key}", get(store::read).put(store::write).delete(store::delete))
-        .route("/v1/elements/{*key}", get(store::elements))
-        .route("/v1/watch", get(watch).layer(Extension(subscriptions.map(LocalSubscriptions::new))))
-        .route_layer(from_fn_with_state(service, check_input_and_version));
-    let without_data = Router::new()
-        .route("/v1/session", get(issue_session_token))
-        .route("/v1/replicas", get(replicas))
-        .route(
-            "/v1/openapi.json",
-            get(|State(api): Api, _: Rights| async move {
-                // Clients use this path as their ping.
-                api.local_replica().wait_while_stalled().await;
-                document("application/json", (**openapi).clone())
-            }),
-        )
-        .route_layer(from_fn(strict::refuse_unknown_input));
-    let page = data_page::files().route_layer(from_fn(strict::refuse_unknown_input));
-
-    with_data
-        .merge(without_data)
-        .fallback(unknown_path)
-        .method_not_allowed_fallback(unknown_method)
-        .with_state(sessions)
-        .merge(page)
-}
-
-async fn unknown_path(_: Rights) -> Problem {
-    Problem::new(StatusCode::NOT_FOUND, "unknown_path", "see /v1/openapi.json for all paths")
-}
-
-async fn unknown_method(_: Rights) -> Problem {
-    let reason = "this path has no such method: see /v1/openapi.json";
-    Problem::new(StatusCode::METHOD_NOT_ALLOWED, "method_not_allowed", reason)
-}
-
-/// Passes a valid request to its route with its [`ClientVersion`]. One layer makes both checks, because axum
-/// clones and boxes each layer for every request.
-async fn check_input_and_version(
-    State(service): State<&'static ServiceVTable>,
-    mut request: Request,
-    next: Next,
-) -> Result {
-    strict::check(&mut request).await?;
-    let version = ClientVersion::from_request(service, &request)?;
-    let header = versions::header(version.table());
-    request.extensions_mut().insert(version);
-
-    let mut response = next.run(request).await;
-    response.headers_mut().insert(SERVICE_VERSION, header);
-    Ok(response)
-}
-
-fn document(kind: &'static str, text: impl IntoResponse) -> impl IntoResponse {
-    ([(CONTENT_TYPE, kind)], text)
-}
-
 /// Handles `POST /v1/update`.
-async fn update(
-    State(api): Api,
-    rights: Rights,
-    Extension(version): Extension<ClientVersion>,
-    request: Request,
-) -> Result {
-    let (head, body) = request.into_parts();
-    let text = read_body(body, api.body_bytes_max()).await?;
-    let op = parse_body(&api, &rights, &version, &text).await?;
-    run_update(&api, &rights, &head, op, Some((&text, &version))).await
+pub async fn update(call: Call<'_>, version: &ClientVersion, body: Body) -> Result {
+    let text = read_body(body, call.api.body_bytes_max()).await?;
+    let op = parse_body(call, version, &text).await?;
+    run_update(call, op, Some((&text, version))).await
 }
 
 /// Handles `POST /v1/query`.
-async fn query(
-    State(api): Api,
-    rights: Rights,
-    Extension(version): Extension<ClientVersion>,
-    request: Request,
-) -> Result {
-    let (head, body) = request.into_parts();
+pub async fn query(call: Call<'_>, version: &ClientVersion, body: Body) -> Result {
+    let api = call.api;
     let text = read_body(body, api.body_bytes_max()).await?;
-    let query = version.query(parse_body(&api, &rights, &version, &text).await?)?;
+    let query = version.query(parse_body(call, version, &text).await?)?;
     drop(text);
 
     if let Some(page) = store::downcast_store(&query)
@@ -168,10 +84,10 @@ async fn query(
     {
         let sent = ErasedQuery::new::<Store>(sent);
         let respond = |answer, seen| store::respond_with_keys(page, answer, seen);
-        return run_query(&api, &rights, &head.headers, sent, respond).await;
+        return run_query(call, sent, respond).await;
     }
 
-    run_query(&api, &rights, &head.headers, query, |answer, seen| {
+    run_query(call, query, |answer, seen| {
         let answer = version.answer(answer)?;
         let context = api.service().is::<Store>().then(|| seen.context().to_string());
         let body = json::write_data(version.table(), &Answered { answer, context, next: None });
@@ -180,20 +96,10 @@ async fn query(
     .await
 }
 
-async fn queries(
-    State(api): Api,
-    rights: Rights,
-    Extension(version): Extension<ClientVersion>,
-    body: Body,
-) -> Result {
-    first_try::queries(&api, &rights, &version, body).await
-}
-
 /// Parses an update or a query. A large one waits for its turn, because no quota covers its JSON tree, which
 /// can take a hundred times the memory of the text.
 async fn parse_body<P: Part>(
-    api: &Sessions,
-    rights: &Rights,
+    Call { api, rights, .. }: Call<'_>,
     version: &ClientVersion,
     text: &[u8],
 ) -> Result<Erased<P>> {
@@ -206,9 +112,7 @@ async fn parse_body<P: Part>(
 ///
 /// After a success, the response has the [`RequestId`](chinwag_proto::causal::RequestId) as an extension.
 pub async fn run_update(
-    api: &Arc<Sessions>,
-    rights: &Rights,
-    head: &Parts,
+    Call { api, rights, head }: Call<'_>,
     original: ErasedOp,
     source: Option<(&[u8], &ClientVersion)>,
 ) -> Result {
@@ -429,9 +333,7 @@ fn problem_of_update(error: ClientError, op: &ErasedOp, rights: &Rights) -> Prob
 /// slow or blocked ones hold up all reads. So an answer is charged when it arrives. If it does not fit into
 /// the quota, the request frees it and its session, waits for that much memory, and then asks again.
 pub async fn run_query(
-    api: &Arc<Sessions>,
-    rights: &Rights,
-    headers: &HeaderMap,
+    Call { api, rights, head }: Call<'_>,
     query: ErasedQuery,
     respond: impl Fn(ErasedAnswer, SessionTokens) -> Result,
 ) -> Result {
@@ -445,7 +347,7 @@ pub async fn run_query(
     let mut waiting_since = None;
 
     loop {
-        let (answer, bytes, seen) = send_query(api, rights, headers, &query).await?;
+        let (answer, bytes, seen) = send_query(api, rights, &head.headers, &query).await?;
         let mut needed = ANSWER_COPIES * bytes;
         if bytes > BODY_BYTES_FREE {
             // A request that has waited keeps its place, even if its answer has grown a little meanwhile.
@@ -538,10 +440,10 @@ pub async fn begin(
 /// Handles `GET /v1/session`, which issues the session token for an update with an idempotency key. The token
 /// has the current period (the numbered window within which replicas recognise a retry), and the dependencies
 /// that an update without a key would get.
-async fn issue_session_token(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
-    let seen = match first_try::token_for_update(&api, &headers).await {
+pub async fn issue_session_token(Call { api, rights, head }: Call<'_>) -> Result {
+    let seen = match first_try::token_for_update(api, &head.headers).await {
         Some(seen) => seen,
-        None => Box::pin(token_from_session(&api, &rights, &headers)).await?,
+        None => Box::pin(token_from_session(api, rights, &head.headers)).await?,
     };
     Ok(seen.respond(json_body(json::write(&Empty {}))?))
 }
@@ -574,9 +476,9 @@ async fn token_from_session(
 }
 
 /// Handles `GET /v1/replicas`, which reports the replicas that have applied all that the session has seen.
-async fn replicas(State(api): Api, rights: Rights, headers: HeaderMap) -> Result {
-    let session = api.begin(&rights).await?;
-    let mut seen = SessionTokens::from_headers(&headers, &session, api.cluster())?;
+pub async fn replicas(Call { api, rights, head }: Call<'_>) -> Result {
+    let session = api.begin(rights).await?;
+    let mut seen = SessionTokens::from_headers(&head.headers, &session, api.cluster())?;
     let session = seen.complete(session).await?;
     if !seen.is_empty() {
         seen = seen.with_token(session.token());
@@ -607,27 +509,27 @@ pub fn json_body(json: serde_json::Result<Vec<u8>>) -> Result<Vec<u8>> {
     })
 }
 
-/// Reads the body of a request, which may have at most `bytes_max`. `middleware.rs` limits its duration.
+/// Reads the body of a request, which must arrive within [`BODY_TIMEOUT`] and have at most `bytes_max`.
 pub async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(body.size_hint().lower().try_into().unwrap_or(0));
-
-    // Copy each part as it arrives, because even a one-byte part can keep a whole read buffer alive.
+    let declared = body.size_hint().lower().try_into().unwrap_or(usize::MAX);
+    let mut bytes = Vec::with_capacity(declared.min(bytes_max));
     let mut parts = body.into_data_stream();
-    while let Some(part) = parts.next().await {
-        let part = part.map_err(|error| body_error(&error, bytes_max))?;
-        if bytes.len() + part.len() > bytes_max {
-            return Err(Problem::body_too_large(bytes_max));
-        }
-        bytes.extend_from_slice(&part);
-    }
-    Ok(bytes)
-}
 
-fn body_error(error: &axum::Error, bytes_max: usize) -> Problem {
-    let mut causes = successors(error.source(), |&cause| cause.source());
-    if causes.any(<dyn Error>::is::<TimeoutError>) {
+    let read = async {
+        // Copy each part as it arrives, because even a one-byte part can keep a whole read buffer alive.
+        while !parts.is_end_stream()
+            && let Some(part) = parts.next().await
+        {
+            match part {
+                Ok(part) if bytes.len() + part.len() <= bytes_max => bytes.extend_from_slice(&part),
+                Ok(_) | Err(_) => return Err(Problem::body_too_large(bytes_max)),
+            }
+        }
+        Ok(bytes)
+    };
+
+    tokio::time::timeout(BODY_TIMEOUT, read).await.unwrap_or_else(|_| {
         let reason = format!("the body did not arrive within {BODY_TIMEOUT:?}");
-        return Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", reason);
-    }
-    Problem::body_too_large(bytes_max)
+        Err(Problem::new(StatusCode::REQUEST_TIMEOUT, "timeout", reason))
+    })
 }

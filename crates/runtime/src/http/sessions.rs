@@ -26,7 +26,7 @@ use crate::{
     server::shared_host::SharedHost,
     telemetry::ApiMetrics,
 };
-use axum::{extract::State, http::StatusCode};
+use axum::http::StatusCode;
 use chinwag_node::{
     client::{
         ClientError, Operation, Output, Scope,
@@ -53,9 +53,6 @@ use std::{
 };
 use tokio::task;
 use tracing::Instrument;
-
-/// The extractor with which a handler gets the shared state of the server.
-pub type Api = State<Arc<Sessions>>;
 
 /// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
 pub const SESSIONS_MAX: usize = 512;

@@ -2,16 +2,17 @@
 //! query, which `routes.rs` sends to the cluster.
 
 use crate::http::{
-    access::Rights,
     bodies::{Answered, Entries},
     preconditions::{self, Preconditions},
     problem::{Problem, no_store},
+    router::Call,
     routes::{Result, json_body, read_body, run_query, run_update},
     session_tokens::SessionTokens,
-    sessions::Api,
+    strict::Route,
 };
 use axum::{
-    extract::{FromRequestParts, Path, Query, Request, State, rejection::QueryRejection},
+    body::Body,
+    extract::Query,
     http::{
         HeaderMap, HeaderValue, StatusCode,
         header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, ETAG},
@@ -31,11 +32,12 @@ use chinwag_service::{
         StoreAnswer, StoreOp, StoreQuery, StoreValue, Version,
     },
 };
-use serde::Deserialize;
+use percent_encoding::percent_decode_str;
+use serde::{Deserialize, de::DeserializeOwned};
 
 /// The header with the context of a read, which is its timestamp. A write that passes this context replaces
 /// only the values that the read has seen.
-pub const CONTEXT: &str = "chinwag-context";
+const CONTEXT: &str = "chinwag-context";
 
 /// The media type of a value that is not text.
 const BYTES: &str = "application/octet-stream";
@@ -54,23 +56,21 @@ pub fn downcast_store<P: Part>(data: &Erased<P>) -> Option<&P::Of<Store>> {
     data.service().is::<Store>().then(|| data.get::<Store>())
 }
 
-/// The parameters of a request, or the reason why they are invalid.
-pub type Parameters<T> = std::result::Result<Query<T>, QueryRejection>;
-
-/// Unwraps the parameters, or fails with status 400.
-pub fn valid<T>(parameters: Parameters<T>) -> Result<T> {
-    parameters.map(|Query(all)| all).map_err(|error| Problem::invalid(error.body_text()))
+/// Parses the parameters of a request, or fails with status 400.
+pub fn parameters<T: DeserializeOwned>(head: &Parts) -> Result<T> {
+    match Query::try_from_uri(&head.uri) {
+        Ok(Query(all)) => Ok(all),
+        Err(error) => Err(Problem::invalid(error.body_text())),
+    }
 }
 
-/// The key in a path. Unlike [`Path`], it reports errors as JSON.
-pub struct Key(String);
-
-impl<T: Send + Sync> FromRequestParts<T> for Key {
-    type Rejection = Problem;
-
-    async fn from_request_parts(head: &mut Parts, state: &T) -> Result<Self> {
-        let path = Path::from_request_parts(head, state).await;
-        path.map(|Path(key)| Self(key)).map_err(|error| Problem::invalid(error.body_text()))
+/// Returns the key in the path of a request whose route has one.
+fn key(head: &Parts) -> Result<String> {
+    let path = head.uri.path();
+    let encoded = Route::find(path).and_then(|route| route.key_in(path));
+    match percent_decode_str(encoded.expect("the route has a key")).decode_utf8() {
+        Ok(key) => Ok(key.into_owned()),
+        Err(_) => Err(Problem::invalid("the key in the path is not text in UTF-8")),
     }
 }
 
@@ -90,15 +90,10 @@ pub struct DeleteParams {
 }
 
 /// Handles `PUT /v1/kv/{key}`.
-pub async fn write(
-    State(api): Api,
-    rights: Rights,
-    Key(key): Key,
-    parameters: Parameters<PutParams>,
-    request: Request,
-) -> Result {
-    let PutParams { ttl_ms, context } = valid(parameters)?;
-    let (head, body) = request.into_parts();
+pub async fn write(call: Call<'_>, body: Body) -> Result {
+    let Call { api, head, .. } = call;
+    let key = key(head)?;
+    let PutParams { ttl_ms, context } = parameters(head)?;
     let preconditions = Preconditions::from_headers(&head.headers)?;
     let value = blob(&head.headers, read_body(body, api.body_bytes_max()).await?)?;
 
@@ -108,7 +103,7 @@ pub async fn write(
     };
     let op = erase_store(api.service(), with_context(context, preconditions.guard(op)))?;
 
-    let mut response = run_update(&api, &rights, &head, op, None).await?;
+    let mut response = run_update(call, op, None).await?;
     if let Some(&id) = response.extensions().get::<RequestId>() {
         response.headers_mut().insert(ETAG, preconditions::tag(Version::from_write(id)));
     }
@@ -129,17 +124,13 @@ fn blob(headers: &HeaderMap, body: Vec<u8>) -> Result<Blob> {
 }
 
 /// Handles `DELETE /v1/kv/{key}`.
-pub async fn delete(
-    State(api): Api,
-    rights: Rights,
-    Key(key): Key,
-    parameters: Parameters<DeleteParams>,
-    head: Parts,
-) -> Result {
-    let DeleteParams { context } = valid(parameters)?;
+pub async fn delete(call: Call<'_>) -> Result {
+    let Call { api, head, .. } = call;
+    let key = key(head)?;
+    let DeleteParams { context } = parameters(head)?;
     let op = Preconditions::from_headers(&head.headers)?.guard(StoreOp::Delete(key));
     let op = erase_store(api.service(), with_context(context, op))?;
-    run_update(&api, &rights, &head, op, None).await
+    run_update(call, op, None).await
 }
 
 fn with_context(context: Option<ReadContext>, op: StoreOp) -> StoreOp {
@@ -158,15 +149,11 @@ pub struct DeletePrefixParams {
 }
 
 /// Handles `DELETE /v1/kv`.
-pub async fn delete_prefix(
-    State(api): Api,
-    rights: Rights,
-    parameters: Parameters<DeletePrefixParams>,
-    head: Parts,
-) -> Result {
-    let DeletePrefixParams { prefix } = valid(parameters)?;
+pub async fn delete_prefix(call: Call<'_>) -> Result {
+    let Call { api, head, .. } = call;
+    let DeletePrefixParams { prefix } = parameters(head)?;
     let op = erase_store(api.service(), StoreOp::DeletePrefix(prefix))?;
-    run_update(&api, &rights, &head, op, None).await
+    run_update(call, op, None).await
 }
 
 /// The parameters of a read.
@@ -178,19 +165,15 @@ pub struct GetParams {
 }
 
 /// Handles `GET /v1/kv/{key}`.
-pub async fn read(
-    State(api): Api,
-    rights: Rights,
-    Key(key): Key,
-    parameters: Parameters<GetParams>,
-    headers: HeaderMap,
-) -> Result {
-    let GetParams { raw } = valid(parameters)?;
-    let preconditions = Preconditions::from_headers(&headers)?;
+pub async fn read(call: Call<'_>) -> Result {
+    let Call { api, head, .. } = call;
+    let key = key(head)?;
+    let GetParams { raw } = parameters(head)?;
+    let preconditions = Preconditions::from_headers(&head.headers)?;
 
     let query = erase_store(api.service(), StoreQuery::Read(vec![key.clone()]))?;
     let respond = |answer, seen| respond_with_value(&key, raw, &preconditions, answer, seen);
-    run_query(&api, &rights, &headers, query, respond).await
+    run_query(call, query, respond).await
 }
 
 fn respond_with_value(
@@ -257,17 +240,13 @@ pub struct ListParams {
 }
 
 /// Handles `GET /v1/kv`.
-pub async fn entries(
-    State(api): Api,
-    rights: Rights,
-    parameters: Parameters<ListParams>,
-    headers: HeaderMap,
-) -> Result {
-    let ListParams { prefix, after, limit, backward } = valid(parameters)?;
+pub async fn entries(call: Call<'_>) -> Result {
+    let Call { api, head, .. } = call;
+    let ListParams { prefix, after, limit, backward } = parameters(head)?;
     let query = PagedQuery::Entries(Page { prefix, after, limit }).going(direction(backward));
     let sent = query.with_lookahead().expect("the query is for a page of keys");
 
-    run_query(&api, &rights, &headers, erase_store(api.service(), sent)?, |answer, seen| {
+    run_query(call, erase_store(api.service(), sent)?, |answer, seen| {
         let mut answer = answer.into_typed::<Store>();
         let next = query.end_page(&mut answer);
         let StoreAnswer::Entries(entries) = answer else {
@@ -297,17 +276,13 @@ pub struct ElementsParams {
 }
 
 /// Handles `GET /v1/elements/{key}`.
-pub async fn elements(
-    State(api): Api,
-    rights: Rights,
-    Key(key): Key,
-    parameters: Parameters<ElementsParams>,
-    headers: HeaderMap,
-) -> Result {
-    let ElementsParams { after, limit, backward } = valid(parameters)?;
+pub async fn elements(call: Call<'_>) -> Result {
+    let Call { api, head, .. } = call;
+    let key = key(head)?;
+    let ElementsParams { after, limit, backward } = parameters(head)?;
     let query = PagedQuery::Elements(ElementPage { key, after, limit }).going(direction(backward));
     let query = erase_store(api.service(), query)?;
-    run_query(&api, &rights, &headers, query, respond_with_elements).await
+    run_query(call, query, respond_with_elements).await
 }
 
 fn direction(is_backward: bool) -> Direction {

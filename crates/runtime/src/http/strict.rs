@@ -1,28 +1,28 @@
 //! Refuses the parameters, headers and bodies that a route would ignore. `chinwag-service` checks JSON
 //! fields.
 //!
-//! A route accepts only the input that `openapi.json` lists for it, and a path that is missing there accepts
-//! none. So a new route is strict without code of its own.
+//! A route exists only if `openapi.json` describes it, and accepts only the input that is listed there. So a
+//! new route is strict without code of its own.
 
-use crate::http::{problem::Problem, session_tokens::SESSION, versions::SERVICE_VERSION};
+use crate::http::{
+    problem::Problem, routes::read_body, session_tokens::SESSION, versions::SERVICE_VERSION,
+};
 use axum::{
-    body::{HttpBody, to_bytes},
-    extract::Request,
+    body::{Body, HttpBody},
     http::{
         HeaderMap, Method, StatusCode,
         header::{
             CONTENT_ENCODING, CONTENT_TYPE, IF_MATCH, IF_MODIFIED_SINCE, IF_NONE_MATCH, IF_RANGE,
             RANGE,
         },
+        request::Parts,
     },
-    middleware::Next,
-    response::Response,
 };
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 use std::{collections::BTreeMap, mem, sync::LazyLock};
 
-/// The description of the API, which a test compares with the router's paths and methods.
+/// The description of the API. `router.rs` has a handler for each of its paths and methods.
 pub const DESCRIPTION: &str = include_str!("openapi.json");
 
 /// The prefixes of the headers that change the meaning of a request. Other unknown headers must pass, because
@@ -44,66 +44,71 @@ const MEANINGFUL_HEADERS: [&str; 14] = [
     "x-method-override",
 ];
 
-/// The input of each route, by path and method.
-static ROUTES: LazyLock<BTreeMap<String, BTreeMap<String, Accepted>>> = LazyLock::new(|| {
+static ROUTES: LazyLock<Vec<Route>> = LazyLock::new(|| {
     let api: Value = serde_json::from_str(DESCRIPTION).expect("the description is JSON");
-    let by_method = |path| {
-        fields(path)
-            .map(|(method, route)| (method.to_uppercase(), Accepted::from_openapi(&api, route)))
-            .collect()
-    };
-    fields(&api["paths"]).map(|(name, path)| (name.clone(), by_method(path))).collect()
+    fields(&api["paths"]).map(|(name, path)| Route::from_openapi(&api, name, path)).collect()
 });
 
-/// Returns the OpenAPI path template that matches a path, such as `/v1/kv/{key}`.
-pub fn route_template(path: &str) -> Option<&'static str> {
-    ROUTES.keys().map(String::as_str).find(|template| match template.strip_suffix("{key}") {
-        Some(prefix) => path.starts_with(prefix),
-        None => path == *template,
-    })
+/// One path of the description.
+pub struct Route {
+    template: String,
+    /// The length of the template without its final `{key}`.
+    prefix_bytes: usize,
+    /// The input of each method, by its name in upper case.
+    methods: BTreeMap<String, Accepted>,
+    allowed_methods: String,
 }
 
-/// Passes a request to its route only if the route supports all of its input.
-pub async fn refuse_unknown_input(mut request: Request, next: Next) -> Result<Response, Problem> {
-    check(&mut request).await?;
-    Ok(next.run(request).await)
-}
+impl Route {
+    /// Returns the route whose template matches a path.
+    pub fn find(path: &str) -> Option<&'static Self> {
+        ROUTES.iter().find(|route| route.key_in(path).is_some() || route.template == path)
+    }
 
-/// Checks that the route of a request supports all of its input.
-pub async fn check(request: &mut Request) -> Result<(), Problem> {
-    let described = route_template(request.uri().path()).map(|route| &ROUTES[route]);
-    let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
-    let accepted = match described.map(|methods| methods.get(method)) {
-        None => &Accepted::default(),
-        Some(Some(accepted)) => accepted,
-        // The router answers with status 405.
-        Some(None) => return Ok(()),
-    };
+    /// Returns the path as the description has it, such as `/v1/kv/{key}`.
+    pub fn template(&self) -> &str {
+        &self.template
+    }
 
-    let query = request.uri().query().unwrap_or_default();
-    accepted.check_parameters(query).map_err(Problem::invalid)?;
-    // RFC 9110 lets a server ignore these on a read. Browsers send them for media, and caches add them.
-    if method == "GET" {
-        for name in [RANGE, IF_RANGE, IF_MODIFIED_SINCE] {
-            request.headers_mut().remove(name);
+    /// Returns the input that a method supports, or `None` if the path has no such method.
+    pub fn accepted(&self, method: &str) -> Option<&Accepted> {
+        self.methods.get(method)
+    }
+
+    /// Returns the value of the header `Allow`.
+    pub fn allowed_methods(&self) -> &str {
+        &self.allowed_methods
+    }
+
+    /// Returns the part of a path that matches `{key}`, which is never empty.
+    pub fn key_in<'a>(&self, path: &'a str) -> Option<&'a str> {
+        let (prefix, placeholder) = self.template.split_at(self.prefix_bytes);
+        if placeholder.is_empty() {
+            return None;
+        }
+        path.strip_prefix(prefix).filter(|key| !key.is_empty())
+    }
+
+    fn from_openapi(api: &Value, template: &str, path: &Value) -> Self {
+        let mut methods = BTreeMap::new();
+        // A path also has fields that are no methods.
+        for (method, input) in fields(path).filter(|(_, field)| field["operationId"].is_string()) {
+            methods.insert(method.to_uppercase(), Accepted::from_openapi(api, input));
+        }
+
+        let names: Vec<_> = methods.keys().map(String::as_str).collect();
+        Self {
+            template: template.to_owned(),
+            prefix_bytes: template.trim_end_matches("{key}").len(),
+            allowed_methods: names.join(",").replace("GET", "GET,HEAD"),
+            methods,
         }
     }
-    accepted.check_headers(request.headers()).map_err(Problem::invalid)?;
-
-    if accepted.has_body {
-        check_encoding(request.headers())?;
-    } else if !request.body().is_end_stream() {
-        let empty = to_bytes(mem::take(request.body_mut()), 0);
-        if empty.await.is_err() {
-            return Err(Problem::invalid("this request takes no body: see /v1/openapi.json"));
-        }
-    }
-    Ok(())
 }
 
 /// The input that one route supports.
 #[derive(Default)]
-struct Accepted {
+pub struct Accepted {
     parameters: Vec<String>,
     /// The parameters that a request can repeat.
     lists: Vec<String>,
@@ -113,6 +118,20 @@ struct Accepted {
 }
 
 impl Accepted {
+    /// Checks that the route supports all input of a request.
+    pub async fn check(&self, head: &Parts, body: &mut Body) -> Result<(), Problem> {
+        let query = head.uri.query().unwrap_or_default();
+        self.check_parameters(query).map_err(Problem::invalid)?;
+        self.check_headers(head).map_err(Problem::invalid)?;
+
+        if self.has_body {
+            check_encoding(&head.headers)?;
+        } else if !body.is_end_stream() && read_body(mem::take(body), 0).await.is_err() {
+            return Err(Problem::invalid("this request takes no body: see /v1/openapi.json"));
+        }
+        Ok(())
+    }
+
     fn from_openapi(api: &Value, route: &Value) -> Self {
         let text = |value: &Value| value.as_str().expect("names and choices are text").to_string();
         let mut accepted = Self { has_body: route.get("requestBody").is_some(), ..Self::default() };
@@ -153,11 +172,18 @@ impl Accepted {
         Ok(())
     }
 
-    fn check_headers(&self, headers: &HeaderMap) -> Result<(), String> {
+    fn check_headers(&self, Parts { method, headers, .. }: &Parts) -> Result<(), String> {
+        let is_read = method == Method::GET || method == Method::HEAD;
         for (name, value) in headers {
             if !MEANINGFUL_HEADERS.iter().any(|start| name.as_str().starts_with(start)) {
                 continue;
             }
+            // RFC 9110 lets a server ignore these on a read. Browsers send them for media, and caches add
+            // them.
+            if is_read && (name == RANGE || name == IF_RANGE || name == IF_MODIFIED_SINCE) {
+                continue;
+            }
+
             let value = value.to_str().map_err(|_| format!("header `{name}`: use only ASCII"))?;
             // Clients send these with every request. A response without data suits any session and version.
             if name == SESSION || name == SERVICE_VERSION {

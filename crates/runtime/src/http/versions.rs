@@ -2,10 +2,7 @@
 //! the migrations.
 
 use crate::http::{problem::Problem, routes::Result};
-use axum::{
-    extract::Request,
-    http::{HeaderName, HeaderValue, StatusCode},
-};
+use axum::http::{HeaderName, HeaderValue, StatusCode, request::Parts};
 use chinwag_node::{
     protocol::{ErasedAnswer, ErasedOp, ErasedQuery, ServiceVTable},
     wire::Notification,
@@ -46,9 +43,9 @@ pub struct ClientVersion {
 impl ClientVersion {
     /// Reads the version of a request. Fails with status 400 if the version is ambiguous, is required but
     /// missing, or cannot be migrated to the version of the server.
-    pub fn from_request(service: &'static ServiceVTable, request: &Request) -> Result<Self> {
-        let headers = request.headers().get_all(SERVICE_VERSION).iter();
-        let pairs = request.uri().query().unwrap_or_default().split('&');
+    pub fn from_request(service: &'static ServiceVTable, head: &Parts) -> Result<Self> {
+        let headers = head.headers.get_all(SERVICE_VERSION).iter();
+        let pairs = head.uri.query().unwrap_or_default().split('&');
         let mut all = headers
             .map(|value| value.to_str().unwrap_or_default())
             .chain(pairs.filter_map(|pair| pair.strip_prefix(PARAMETER)?.strip_prefix('=')));

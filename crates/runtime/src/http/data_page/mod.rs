@@ -3,31 +3,31 @@
 
 use crate::http::pages::POLICY;
 use axum::{
-    Router,
     http::header::{CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE},
-    routing::get,
+    response::{IntoResponse, Response},
 };
 use chinwag_service::dynamic::view::{CARDS, STYLE};
 
-/// The files of the page. They contain no data, so they need no access token.
-pub fn files() -> Router {
-    let file = |kind: &'static str, text: &'static str| {
-        let headers =
-            [(CONTENT_TYPE, kind), (CONTENT_SECURITY_POLICY, POLICY), (CACHE_CONTROL, "no-cache")];
-        get(move || async move { (headers, text) })
+/// Returns the file of the page that has this path.
+pub fn file(path: &str) -> Option<Response> {
+    let (kind, text) = match path {
+        "/" => ("text/html; charset=utf-8", include_str!("data.html")),
+        "/data.css" => ("text/css", include_str!("data.css")),
+        "/data.js" => ("text/javascript", include_str!("data.js")),
+        "/api.js" => ("text/javascript", include_str!("api.js")),
+        "/changes.js" => ("text/javascript", include_str!("changes.js")),
+        "/controls.js" => ("text/javascript", include_str!("controls.js")),
+        "/form.js" => ("text/javascript", include_str!("form.js")),
+        "/replicas.js" => ("text/javascript", include_str!("replicas.js")),
+        "/table.js" => ("text/javascript", include_str!("table.js")),
+        "/values.js" => ("text/javascript", include_str!("values.js")),
+        "/viewer.js" => ("text/javascript", include_str!("viewer.js")),
+        "/page.css" => ("text/css", STYLE),
+        "/cards.js" => ("text/javascript", CARDS),
+        _ => return None,
     };
-    Router::new()
-        .route("/", file("text/html; charset=utf-8", include_str!("data.html")))
-        .route("/data.css", file("text/css", include_str!("data.css")))
-        .route("/data.js", file("text/javascript", include_str!("data.js")))
-        .route("/api.js", file("text/javascript", include_str!("api.js")))
-        .route("/changes.js", file("text/javascript", include_str!("changes.js")))
-        .route("/controls.js", file("text/javascript", include_str!("controls.js")))
-        .route("/form.js", file("text/javascript", include_str!("form.js")))
-        .route("/replicas.js", file("text/javascript", include_str!("replicas.js")))
-        .route("/table.js", file("text/javascript", include_str!("table.js")))
-        .route("/values.js", file("text/javascript", include_str!("values.js")))
-        .route("/viewer.js", file("text/javascript", include_str!("viewer.js")))
-        .route("/page.css", file("text/css", STYLE))
-        .route("/cards.js", file("text/javascript", CARDS))
+
+    let headers =
+        [(CONTENT_TYPE, kind), (CONTENT_SECURITY_POLICY, POLICY), (CACHE_CONTROL, "no-cache")];
+    Some((headers, text).into_response())
 }

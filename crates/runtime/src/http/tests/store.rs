@@ -133,22 +133,19 @@ fn replicas_report_whether_they_cover_a_session() {
 }
 
 #[test]
-fn description_has_every_path_and_method() {
+fn every_described_path_and_method_has_a_handler() {
     let cluster = Cluster::start::<Store>(1, &open_to_all());
     let description = cluster.ask(0, "GET openapi.json", &[], "").body;
     let paths = description["paths"].as_object().unwrap();
-
-    let routes = include_str!("../routes.rs").split(".route(").skip(1);
-    let routes = routes.filter_map(|rest| rest.split('"').nth(1));
-    let routes: BTreeSet<_> = routes.map(|path| path.replace("{*", "{")).collect();
-    assert_eq!(paths.keys().cloned().collect::<BTreeSet<_>>(), routes);
 
     for (path, described) in paths {
         for method in ["get", "put", "post", "delete"] {
             let path = path.strip_prefix("/v1/").unwrap().replace("{key}", "door");
             let what = format!("{} {}/{path}", method.to_uppercase(), cluster.urls[0]);
-            let exists = super::common::send(&what, &[], b"").status != 405;
-            assert_eq!(described.get(method).is_some(), exists, "{what}");
+            let reply = super::common::send(&what, &[], b"");
+
+            assert_eq!(described.get(method).is_some(), reply.status != 405, "{what}");
+            assert_ne!(reply.body["code"], "unknown_path", "{what}");
         }
     }
     let item = &description["components"]["schemas"]["service.Item"];
@@ -161,6 +158,20 @@ fn description_has_every_path_and_method() {
         problem["required"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
     let found = cluster.ask(0, "GET nothing", &[], "").body;
     assert!(fields.iter().all(|field| found.get(field).is_some()), "{found}");
+}
+
+#[test]
+fn path_names_its_key_in_percent_encoding() {
+    let cluster = Cluster::start::<Store>(1, &open_to_all());
+
+    let statuses = ["a%2Fb", "/c+d%20", "%ff", ""]
+        .map(|key| cluster.ask(0, &format!("PUT kv/{key}"), &[], "1").status);
+    let wrong_method = cluster.ask(0, "POST kv/a", &[], "");
+
+    assert_eq!(statuses, [200, 200, 400, 404]);
+    let keys = cluster.ask(0, "POST query", &[], r#"{"keys":{}}"#).body;
+    assert_eq!(keys["answer"], json!({ "keys": ["/c+d ", "a/b"] }));
+    assert_eq!((wrong_method.status, wrong_method.header("Allow")), (405, "DELETE,GET,HEAD,PUT"));
 }
 
 #[test]

@@ -7,7 +7,7 @@ use crate::{
         local_replica::LocalReplica,
         middleware,
         quota::Permit,
-        routes::routes,
+        router::Router,
         sessions::Sessions,
         watch::memory::{Encoded, EventEncoder, SharedEvents},
     },
@@ -117,7 +117,7 @@ impl Fixture {
             .header("Host", "localhost")
             .extension(ConnectInfo(SocketAddr::from(([127, 0, 0, 1], 9))))
             .body(Body::empty());
-        let service = middleware::wrap(routes(Arc::clone(&self.api), None), &self.api);
+        let service = middleware::service(Router::new(Arc::clone(&self.api), None, None));
         service.oneshot(request.unwrap()).await.unwrap().into_body().into_data_stream()
     }
 }

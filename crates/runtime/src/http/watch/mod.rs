@@ -25,20 +25,13 @@ mod start;
 
 use crate::{
     http::{
-        access::Rights,
-        middleware::HeadMemory,
-        problem::Problem,
-        quota::Permit,
-        sessions::{Api, Sessions},
-        versions::ClientVersion,
+        access::Rights, middleware::HeadMemory, problem::Problem, quota::Permit, router::Call,
+        sessions::Sessions, store, versions::ClientVersion,
     },
     telemetry::OpenWatch,
 };
 use axum::{
-    Extension,
     body::{Body, Bytes},
-    extract::{Query, State, rejection::QueryRejection},
-    http::HeaderMap,
     response::{IntoResponse, Response},
 };
 use chinwag_node::{
@@ -67,15 +60,11 @@ const HEADERS: [(&str, &str); 2] =
 
 /// Sends an event for the current answer, and then for every later change.
 pub async fn watch(
-    State(api): Api,
-    rights: Rights,
-    Extension(version): Extension<ClientVersion>,
-    Extension(local): Extension<Option<Arc<LocalSubscriptions>>>,
-    head_memory: Option<Extension<HeadMemory>>,
-    parameters: Result<Query<Parameters>, QueryRejection>,
-    headers: HeaderMap,
+    Call { api, rights, head }: Call<'_>,
+    version: ClientVersion,
+    local: Option<Arc<LocalSubscriptions>>,
 ) -> Result<Response, Problem> {
-    let Query(mut parameters) = parameters.map_err(|error| Problem::invalid(error.body_text()))?;
+    let mut parameters: Parameters = store::parameters(head)?;
     let since = take_since(&mut parameters);
 
     // Charge the query before anything waits, because a waiting request keeps it too.
@@ -84,21 +73,22 @@ pub async fn watch(
     let query_memory = api.charge_parsed(rights.token_name(), memory_of_query(&query))?;
 
     let is_gateway = local.is_none();
-    let start = choose_start(&api, &rights, &headers, since.as_deref(), &query, is_gateway).await?;
-    let source = Source::subscribe(&api, local, &query, &start).await?;
+    let start =
+        choose_start(api, rights, &head.headers, since.as_deref(), &query, is_gateway).await?;
+    let source = Source::subscribe(api, local, &query, &start).await?;
 
     let revoked = api.credentials().revoked(rights.clone(), prefixes_of(&query));
     let replica = api.local_replica().clone();
     let watcher = Watcher {
         _open: api.metrics().open_watch(),
-        _head_memory: head_memory.map(|Extension(memory)| memory),
+        _head_memory: head.extensions.get().cloned(),
         _query_memory: query_memory,
         source,
         version,
         query,
         since: start.since,
-        rights,
-        api,
+        rights: rights.clone(),
+        api: Arc::clone(api),
         is_isolated: false,
     };
 
