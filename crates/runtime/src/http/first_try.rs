@@ -9,6 +9,7 @@
 use crate::{
     http::{
         access::Rights,
+        direct_json,
         middleware::{BODY_BYTES_FREE, charge_response},
         problem::Problem,
         router::Call,
@@ -151,7 +152,9 @@ fn parse(
     service: &'static ServiceVTable,
     text: &[u8],
 ) -> Result<Vec<(String, Vec<Option<ErasedQuery>>)>> {
-    if let Ok(sessions) = service.scope(|| json::parse::<Vec<(String, Vec<ErasedQuery>)>>(text)) {
+    let parse_all = || direct_json::read(text).or_else(|| json::parse(text).ok());
+    let parsed: Option<Vec<(String, Vec<ErasedQuery>)>> = service.scope(parse_all);
+    if let Some(sessions) = parsed {
         let all_valid =
             |(tokens, queries): (_, Vec<_>)| (tokens, queries.into_iter().map(Some).collect());
         return Ok(sessions.into_iter().map(all_valid).collect());

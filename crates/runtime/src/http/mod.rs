@@ -13,6 +13,7 @@
 //! - Health: `readiness.rs`, `local_replica.rs`.
 //! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`, `cookies.rs`, `unreachable.rs`.
 //! - Request headers: `idempotency.rs`, `preconditions.rs`, `versions.rs`, `strict.rs`.
+//! - Request bodies: `direct_json.rs`.
 //! - Responses: `bodies.rs`, `problem.rs` (errors), `description.rs` (OpenAPI).
 //! - Web pages: `pages.rs` (monitoring), `data_page/` (the key browser).
 
@@ -28,6 +29,7 @@ mod cors;
 mod credentials;
 mod data_page;
 mod description;
+mod direct_json;
 mod first_try;
 mod idempotency;
 mod listener;

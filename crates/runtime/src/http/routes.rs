@@ -8,7 +8,7 @@
 use crate::http::{
     access::Rights,
     bodies::{Answered, Empty, Recorded, ReplicaStatus, Replicas},
-    first_try, idempotency,
+    direct_json, first_try, idempotency,
     middleware::{BODY_BYTES_FREE, BODY_TIMEOUT, BodyMemory, charge_response},
     preconditions::{self, has_preconditions},
     problem::Problem,
@@ -103,7 +103,11 @@ async fn parse_body<P: Part>(
     version: &ClientVersion,
     text: &[u8],
 ) -> Result<Erased<P>> {
-    let parse = || json::parse_data(version.table(), text);
+    let service = version.table();
+    let parse = || match service.scope(|| direct_json::read(text)) {
+        Some(parsed) => Ok(parsed),
+        None => json::parse_data(service, text),
+    };
     api.convert(rights.token_name(), text.len(), parse).await.map_err(Problem::invalid)
 }
 
