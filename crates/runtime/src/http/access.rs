@@ -7,8 +7,9 @@ use crate::{
     tls::{Sharing, open_secret},
 };
 use axum::http::{
-    HeaderMap, StatusCode, Uri,
+    HeaderMap, HeaderName, StatusCode, Uri,
     header::{AUTHORIZATION, HOST, ORIGIN},
+    uri::Authority,
 };
 use chinwag_node::{
     config::{Origin, from_secret_toml, secret_file_name},
@@ -22,6 +23,9 @@ use std::{collections::BTreeMap, fmt, io, net::IpAddr, path::Path, sync::Arc};
 
 /// Minimum number of characters in a token, so that it cannot be guessed.
 pub const TOKEN_LENGTH_MIN: usize = 16;
+
+/// The header in which a browser says how the page that has made a request relates to the server.
+const FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The access tokens that a server accepts, each with its rights.
 pub struct Tokens {
@@ -283,14 +287,10 @@ pub fn is_proxied(headers: &HeaderMap) -> bool {
 /// its own name as the origin, which must be one of `allowed`. If it embeds or links a URL, the browser sends
 /// no origin, but still tells the page whether the key exists. Only `Sec-Fetch-Site` reveals such a request.
 fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
-    let authority = |name| {
-        let uri: Option<Uri> =
-            headers.get(name).and_then(|value| value.to_str().ok()?.parse().ok());
-        uri.and_then(|uri| uri.authority().cloned())
-    };
     let refused = |reason: &str| Err(Problem::new(StatusCode::FORBIDDEN, "other_site", reason));
 
-    let Some(host) = authority(HOST) else {
+    let host = headers.get(HOST).map(|value| Authority::try_from(value.as_bytes()));
+    let Some(Ok(host)) = host else {
         return refused("the request has no valid header `Host`");
     };
     if !is_loopback(host.host()) {
@@ -298,7 +298,7 @@ fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
     }
 
     // The value `none` means that the user has typed the address, or opened a bookmark.
-    let site = headers.get("sec-fetch-site");
+    let site = headers.get(FETCH_SITE);
     let is_from_other_page = site.is_some_and(|site| site != "same-origin" && site != "none");
     if is_from_other_page && !headers.contains_key(ORIGIN) {
         return refused(
@@ -307,8 +307,9 @@ fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
         );
     }
 
-    let is_foreign = headers.contains_key(ORIGIN) && authority(ORIGIN) != Some(host);
-    if is_foreign && !allowed.iter().any(|origin| headers[ORIGIN] == origin.as_str()) {
+    let Some(origin) = headers.get(ORIGIN) else { return Ok(()) };
+    let is_own = Uri::try_from(origin.as_bytes()).is_ok_and(|uri| uri.authority() == Some(&host));
+    if !is_own && !allowed.iter().any(|allowed| origin == allowed.as_str()) {
         refused(
             "a page of another site made this request. To allow its origin, add it to `api_origins`",
         )
@@ -318,8 +319,11 @@ fn check_site(headers: &HeaderMap, allowed: &[Origin]) -> Result<(), Problem> {
 }
 
 fn is_loopback(host: &str) -> bool {
+    if matches!(host, "localhost" | "127.0.0.1") {
+        return true;
+    }
     let address = host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>();
-    host == "localhost" || address.is_ok_and(|address| address.is_loopback())
+    address.is_ok_and(|address| address.is_loopback())
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use crate::http::{
 use axum::{
     Extension,
     body::{Body, HttpBody},
-    http::{HeaderMap, StatusCode, request::Parts},
+    http::{HeaderMap, HeaderName, StatusCode, request::Parts},
     response::{IntoResponse, Response},
 };
 use chinwag_node::{
@@ -55,7 +55,7 @@ use std::{
 pub const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The header with which a query asks to see every ordered update that was acknowledged before it.
-const FRESH: &str = "Chinwag-Fresh";
+const FRESH: HeaderName = HeaderName::from_static("chinwag-fresh");
 
 /// How many copies of an answer are in memory at the same time: the answer, and its JSON.
 pub const ANSWER_COPIES: usize = 2;
@@ -390,7 +390,7 @@ async fn send_query(
     headers: &HeaderMap,
     query: &ErasedQuery,
 ) -> Result<(ErasedAnswer, usize, SessionTokens)> {
-    let is_fresh = is_true(headers, FRESH)?;
+    let is_fresh = is_fresh(headers);
     if !is_fresh && let Some(answered) = first_try::query(api, headers, query).await {
         return Ok(answered);
     }
@@ -417,16 +417,9 @@ async fn query_with_session(
     Ok((answer, bytes, seen.after(&session)))
 }
 
-/// Reads a header that is `true` or `false`. A missing one is `false`.
-fn is_true(headers: &HeaderMap, name: &str) -> Result<bool> {
-    match headers.get(name).map(|value| value.as_bytes().to_ascii_lowercase()).as_deref() {
-        Some(b"true") => Ok(true),
-        None | Some(b"false") => Ok(false),
-        Some(_) => {
-            let reason = format!("the header {name} must be `true` or `false`");
-            Err(Problem::invalid(reason))
-        }
-    }
+/// Reads the header [`FRESH`]. `strict.rs` has checked that it is `true` or `false`.
+fn is_fresh(headers: &HeaderMap) -> bool {
+    headers.get(FRESH).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
 
 /// Borrows a session that has seen the same updates as the client.

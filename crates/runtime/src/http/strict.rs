@@ -217,6 +217,12 @@ impl Accepted {
 /// Refuses a body that is compressed, multipart, or in a character set other than UTF-8 or ASCII. Other media
 /// types pass, because `curl -d` labels every body as a form.
 fn check_encoding(headers: &HeaderMap) -> Result<(), Problem> {
+    // Client libraries send nothing else, so their requests need no copies in lower case.
+    let is_json = headers.get_all(CONTENT_TYPE).iter().all(|kind| kind == "application/json");
+    if is_json && !headers.contains_key(CONTENT_ENCODING) {
+        return Ok(());
+    }
+
     let all = |name| {
         let values = headers.get_all(name).iter();
         values.map(|value| String::from_utf8_lossy(value.as_bytes()).to_ascii_lowercase())

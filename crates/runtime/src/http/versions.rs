@@ -8,7 +8,7 @@ use chinwag_node::{
     wire::Notification,
 };
 use chinwag_service::{dynamic::erased::EarlierVersion, store::Store};
-use std::sync::Arc;
+use std::{borrow::Cow, sync::Arc};
 
 /// The header with the version of a request or a response.
 pub const SERVICE_VERSION: HeaderName = HeaderName::from_static("chinwag-service-version");
@@ -22,13 +22,13 @@ pub const PARAMETER: &str = "service_version";
 const STORE: &str = "kv";
 
 /// Returns the version of a service as requests and responses name it.
-pub fn name(service: &ServiceVTable) -> String {
-    if service.is::<Store>() { STORE.into() } else { service.version.to_string() }
+pub fn name(service: &ServiceVTable) -> Cow<'static, str> {
+    if service.is::<Store>() { STORE.into() } else { service.version.to_string().into() }
 }
 
 /// Returns [`name`] as the value of a header.
 pub fn header(service: &ServiceVTable) -> HeaderValue {
-    name(service).try_into().expect("a version is plain text")
+    if service.is::<Store>() { HeaderValue::from_static(STORE) } else { service.version.into() }
 }
 
 /// The version of a client, with the migrations between it and the version of the server.

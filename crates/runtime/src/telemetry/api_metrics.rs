@@ -11,17 +11,26 @@ use prometheus_client::{
     },
     registry::{Registry, Unit},
 };
-use std::time::Duration;
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, PoisonError, RwLock},
+    time::Duration,
+};
 
 /// The method and the route. Both are constants, so that clients cannot create series.
 type Route = [(&'static str, &'static str); 2];
 type Status = [(&'static str, u16); 1];
+
+/// The series that a response updates, by its status, method and route.
+type Series = BTreeMap<(u16, &'static str, &'static str), (Counter, Histogram)>;
 
 /// The metrics of the HTTP API. Clones share them.
 #[derive(Clone, Debug)]
 pub struct ApiMetrics {
     requests: Family<(Route, Status), Counter>,
     durations: Family<Route, Histogram>,
+    /// Handles into both families, each of which would hash its labels for every request.
+    series: Arc<RwLock<Series>>,
     watches: Gauge,
     answered_at_once: Counter,
     not_answered_at_once: Counter,
@@ -38,6 +47,7 @@ impl Default for ApiMetrics {
         Self {
             requests: Family::default(),
             durations: Family::new_with_constructor(seconds),
+            series: Arc::default(),
             watches: Gauge::default(),
             answered_at_once: Counter::default(),
             not_answered_at_once: Counter::default(),
@@ -48,9 +58,20 @@ impl Default for ApiMetrics {
 impl ApiMetrics {
     /// Counts a request whose response was ready after this time.
     pub fn record(&self, method: &'static str, route: &'static str, status: u16, time: Duration) {
-        let route = [("method", method), ("route", route)];
-        self.requests.get_or_create(&(route, [("status", status)])).inc();
-        self.durations.get_or_create(&route).observe(time.as_secs_f64());
+        let key = (status, method, route);
+        let count = |(requests, durations): &(Counter, Histogram)| {
+            requests.inc();
+            durations.observe(time.as_secs_f64());
+        };
+        if let Some(known) = self.series.read().unwrap_or_else(PoisonError::into_inner).get(&key) {
+            return count(known);
+        }
+
+        let labels = [("method", method), ("route", route)];
+        let requests = self.requests.get_or_create_owned(&(labels, [("status", status)]));
+        let new = (requests, self.durations.get_or_create_owned(&labels));
+        count(&new);
+        self.series.write().unwrap_or_else(PoisonError::into_inner).insert(key, new);
     }
 
     /// Counts the first tries of queries that have got an answer, and those that need an ordinary call.
