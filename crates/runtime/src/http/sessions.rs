@@ -43,15 +43,16 @@ use chinwag_proto::{
 };
 use std::{
     ops::Deref,
-    panic::resume_unwind,
+    pin::Pin,
     sync::{
         Arc, Mutex, MutexGuard, Weak,
         atomic::{AtomicBool, Ordering},
     },
+    task::{Context, Poll},
     thread,
     time::{Duration, Instant},
 };
-use tokio::task;
+use tokio::{runtime::Handle, task};
 use tracing::Instrument;
 
 /// Maximum number of requests in progress at the cluster. Further ones wait for their turn.
@@ -609,10 +610,38 @@ impl Session {
     }
 }
 
-/// Runs work in its own task, so that it is not cancelled with its request.
-async fn run_to_end<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> T {
-    let task = tokio::spawn(work.in_current_span());
-    task.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))
+/// Runs work that is not cancelled with its request.
+fn run_to_end<T: Send + 'static>(work: impl Future<Output = T> + Send + 'static) -> ToEnd<T> {
+    ToEnd(Some(Box::pin(work.in_current_span())))
+}
+
+/// Work that moves to a task of its own if it is dropped before its end. Hardly any client disconnects, so a
+/// task for all work would cost an allocation and two wake-ups in vain.
+struct ToEnd<T: Send + 'static>(Option<Pin<Box<dyn Future<Output = T> + Send>>>);
+
+impl<T: Send> Future for ToEnd<T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        // Take the work out, so that it is not continued after a panic.
+        let mut work = self.0.take().expect("a future is not polled after its end");
+        let result = work.as_mut().poll(cx);
+        if result.is_pending() {
+            self.0 = Some(work);
+        }
+        result
+    }
+}
+
+impl<T: Send> Drop for ToEnd<T> {
+    fn drop(&mut self) {
+        // Without a runtime, the session has stopped anyway.
+        if let Some(work) = self.0.take()
+            && let Ok(runtime) = Handle::try_current()
+        {
+            runtime.spawn(work);
+        }
+    }
 }
 
 impl Deref for Session {
