@@ -103,6 +103,11 @@ impl AttemptsTable {
 
     /// Checks that the index agrees with the requests, if debug assertions are on.
     pub fn assert_invariants(&self) {
+        // The compiler would keep the loop and its searches.
+        if !cfg!(debug_assertions) {
+            return;
+        }
+
         debug_assert_eq!(
             self.deadlines.len() + self.unindexed.len(),
             self.all.len(),

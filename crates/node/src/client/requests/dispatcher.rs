@@ -10,7 +10,11 @@
 //! see [`send_or_defer`]. Such a request counts as in flight, unlike one that `mod.rs` *holds* because the
 //! dispatcher cannot take it yet.
 
-use super::{attempts::Attempts, attempts_table::AttemptsTable};
+use super::{
+    attempts::Attempts,
+    attempts_table::AttemptsTable,
+    waiters::{Waiter, Waiters},
+};
 use crate::{
     client::{
         Acknowledged, ClientError, ClientSetup, Completion, Contact, Decline, OperationId, Output,
@@ -61,7 +65,7 @@ pub(in crate::client) struct Dispatcher {
     /// One entry for each request in `state.outbox`, in the same order.
     unsent: VecDeque<Unsent>,
     /// Who waits for each request in flight, by the request's number.
-    waiters: BTreeMap<u64, Waiter>,
+    waiters: Waiters,
     /// The retry state of each request in `state.in_flight`.
     attempts: AttemptsTable,
     /// The number of requests so far.
@@ -70,33 +74,6 @@ pub(in crate::client) struct Dispatcher {
     /// flush reports it.
     failure: Option<ClientError>,
     completions: VecDeque<Completion>,
-}
-
-/// Who waits for the end of a request in flight.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Waiter {
-    /// The operation that has submitted the request.
-    Caller(OperationId),
-    /// The update is abandoned, and the next flush answers for its outcome.
-    NextFlush,
-    /// The update is abandoned, and this flush waits for it.
-    Flush(OperationId),
-    /// The update is an abandoned fence. It has no effect, so its outcome is not worth a flush's wait.
-    Nobody,
-}
-
-impl Waiter {
-    fn owner(self) -> Option<OperationId> {
-        match self {
-            Self::Caller(id) | Self::Flush(id) => Some(id),
-            Self::NextFlush | Self::Nobody => None,
-        }
-    }
-
-    /// Returns whether the caller has given up, even if a flush now waits for the update.
-    fn is_abandoned(self) -> bool {
-        !matches!(self, Self::Caller(_))
-    }
 }
 
 /// What the dispatcher remembers about a request that waits in the protocol's outbox, and has no number yet.
@@ -118,7 +95,7 @@ impl Dispatcher {
             state: front_end.start(seen),
             front_end,
             unsent: VecDeque::new(),
-            waiters: BTreeMap::new(),
+            waiters: Waiters::default(),
             attempts: AttemptsTable::default(),
             submitted: 0,
             failure: None,
@@ -161,7 +138,7 @@ impl Dispatcher {
 
     /// Returns the number of operations that wait for a request.
     pub(super) fn awaited_count(&self) -> usize {
-        self.owners().count() + self.unsent.len()
+        self.waiters.owned_count() + self.unsent.len()
     }
 
     /// Returns whether a caller waits for the reply to this request.
@@ -196,12 +173,7 @@ impl Dispatcher {
             return false;
         }
 
-        for (&number, waiter) in &self.waiters {
-            if waiter.is_abandoned() && (is_ordered(request) || !self.is_ordered(number)) {
-                return true;
-            }
-        }
-        false
+        self.waiters.abandoned().any(|number| is_ordered(request) || !self.is_ordered(number))
     }
 
     /// Returns whether the session is busy enough to measure the response times of other replicas.
@@ -249,7 +221,7 @@ impl Dispatcher {
         self.front_end.on_period(&mut self.state, period);
 
         self.attempts = AttemptsTable::default();
-        self.waiters.clear();
+        self.waiters = Waiters::default();
         self.failure = None;
     }
 
@@ -422,7 +394,7 @@ impl Dispatcher {
     /// Passes the result of a request to whoever waits for it. The caller must see to it that the protocol
     /// ends the request too.
     fn end(&mut self, number: u64, result: Result<Output, ClientError>) {
-        let Some(waiter) = self.waiters.remove(&number) else { return };
+        let Some(waiter) = self.waiters.remove(number) else { return };
 
         if let (Waiter::NextFlush | Waiter::Flush(_), Err(error)) = (waiter, &result) {
             self.failure.get_or_insert_with(|| error.clone());
@@ -450,7 +422,7 @@ impl Dispatcher {
         let Some(number) = self.number(id) else { return };
         if !self.has_caller(number) {
             debug!(%id, "stopped retrying an update");
-            self.waiters.remove(&number);
+            self.waiters.remove(number);
             self.step(cx, Input::Cancel(Cancel::InFlight { number }));
         }
     }

@@ -10,7 +10,7 @@
 //!    update is abandoned. An update is *abandoned* if its caller has given up while it may still take
 //!    effect.
 //! 3. **The dispatcher,** until a reply arrives. `attempts.rs` has the retry timer and the backoff of one
-//!    request, and `attempts_table.rs` indexes these timers.
+//!    request, `attempts_table.rs` indexes these timers, and `waiters.rs` has the callers.
 //!
 //! A *keyed* update has an idempotency key. A *checked* update skips the catch-up (`checked_updates.rs`). A
 //! *persistent* update has no deadline. An *ordered* update goes through consensus, and a *fence* is an
@@ -22,6 +22,7 @@ mod catch_up;
 mod checked_updates;
 mod dispatcher;
 mod status_round;
+mod waiters;
 
 pub use catch_up::Scope;
 
