@@ -11,13 +11,20 @@ import { text } from "node:stream/consumers";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { promisify } from "node:util";
-import { Client, type Events } from "chinwag";
+import { type ChinwagError, Client, type Events } from "chinwag";
 
 const POOL_SIZE = 64;
 const LONG_MS = 600_000;
 const LIMIT = { timeout: 60_000 };
 const NO_QUORUM = JSON.stringify({ code: "no_quorum", message: "", may_take_effect: false });
+const FORBIDDEN = { status: 403, code: "forbidden", may_take_effect: false };
 const EVENT = 'data: {"kind":"started","updates":[],"answer":0,"cursor":"cursor-0"}\n\n';
+
+interface Refusal {
+  status: number;
+  code: string;
+  may_take_effect: boolean;
+}
 
 /** Grants each lock, and holds back watches and all requests for the key `slow`. */
 class FakeServer {
@@ -28,6 +35,8 @@ class FakeServer {
   isSilent = false;
   hasQuorum = true;
   stopsAfterResponse = false;
+  /** Returns the error with which the server answers an update, if it does. */
+  refuse: (body: string) => Refusal | undefined = () => undefined;
   readonly updates: string[] = [];
   readonly held: (() => void)[] = [];
   readonly watches: ServerResponse[] = [];
@@ -71,7 +80,9 @@ class FakeServer {
 
     const result = { position: "1", answer: { value: null, values: [{ text: this.#holder }] } };
     const answer = () => response.setHeader("Chinwag-Session", "token").end(JSON.stringify(result));
+    const refusal = url === "/v1/update" && this.refuse(body);
     if (url.startsWith("/v1/watch")) this.watches.push(response);
+    else if (refusal) response.writeHead(refusal.status).end(JSON.stringify({ message: "", ...refusal }));
     else if (url === "/v1/update" && !this.hasQuorum) response.writeHead(503).end(NO_QUORUM);
     else if (body.includes("slow") && this.#isHolding) this.held.push(answer);
     else answer();
@@ -169,6 +180,87 @@ test("writes behind an overloaded one fail as overloaded", LIMIT, async (context
 
   server.resume();
   await reads;
+});
+
+/** Returns the keys in each update that a server has got, with a space between those of one update. */
+function keysWrittenAt({ updates }: FakeServer): string[] {
+  const keysOf = (body: string) => body.matchAll(/"(?:key|delete)":"(.*?)"/g).map(([, key]) => key);
+  return updates.map((body) => [...keysOf(body)].join(" ")).sort();
+}
+
+/** Returns the code of each call that fails, and otherwise `done`. */
+function outcomesOf(...calls: Promise<unknown>[]): Promise<string[]> {
+  const describe = ({ code, mayTakeEffect }: ChinwagError) => (mayTakeEffect ? `${code}, in doubt` : code);
+  return Promise.all(calls.map((call) => call.then(() => "done", describe)));
+}
+
+test("only plain writes of one session and kind share an update", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  const ofOtherService = new Client(server.url, { serviceVersion: 1 });
+
+  await Promise.all([
+    ...["a1", "a2"].map((key) => client.put(key, Uint8Array.of(1))),
+    client.put("a3", "text"),
+    ...["b1", "b2"].map((key) => client.put(key, "", { ttlMs: 1_000 })),
+    ...["c1", "c2"].map((key) => client.delete(key)),
+    client.put("a1", "after the first one"),
+    client.put("condition", "", { ifAbsent: true }),
+    client.delete("context", { context: "0" }),
+    client.add("counter", 1),
+    client.put("long", "x".repeat(20_000)),
+    client.update({ put: { key: "update", value: "" } }),
+    ...["service1", "service2"].map((key) => ofOtherService.put(key, "")),
+    client.withSession("").put("session", ""),
+  ]);
+
+  const alone = ["condition", "context", "counter", "long", "service1", "service2", "session", "update"];
+  assert.deepEqual(keysWrittenAt(server), ["a1", "a1 a2 a3", "b1 b2", "c1 c2", ...alone]);
+});
+
+test("the writes of several callbacks share an update", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  const writeLater = (key: string) => new Promise(setImmediate).then(() => client.put(key, ""));
+
+  await Promise.all([writeLater("a"), writeLater("b")]);
+
+  assert.deepEqual(keysWrittenAt(server), ["a b"]);
+});
+
+test("a refused write fails no other", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  server.refuse = (body) => (body.includes("secret") ? FORBIDDEN : undefined);
+
+  const outcomes = await outcomesOf(client.put("open", ""), client.put("secret", ""));
+
+  assert.deepEqual(outcomes, ["done", "forbidden"]);
+  assert.deepEqual(keysWrittenAt(server), ["open", "open secret", "secret"]);
+});
+
+test("a full disk admits deletions, and gets no write twice", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  const full = { status: 507, code: "disk_full", may_take_effect: false };
+  server.refuse = (body) => (body.includes("put") ? full : undefined);
+
+  const outcomes = await outcomesOf(client.put("a", ""), client.put("b", ""), client.delete("c"));
+
+  assert.deepEqual(outcomes, ["disk_full", "disk_full", "done"]);
+  assert.deepEqual(keysWrittenAt(server), ["a b", "c"]);
+});
+
+test("a group in doubt is never divided", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  const refusals = [{ status: 504, code: "outcome_unknown", may_take_effect: true }, FORBIDDEN];
+  server.refuse = () => refusals.shift();
+
+  const outcomes = await outcomesOf(client.put("a", ""), client.put("b", ""));
+
+  assert.deepEqual(outcomes, ["forbidden, in doubt", "forbidden, in doubt"]);
+  assert.deepEqual(keysWrittenAt(server), ["a b", "a b"]);
 });
 
 /**

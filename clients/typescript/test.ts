@@ -1,7 +1,7 @@
 // Tests the parts of the JavaScript client that other clients lack. The argument is the URL of a store.
 import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
-import { Client, DeclinedError } from "chinwag";
+import { Client, DeclinedError, type Item } from "chinwag";
 
 // A wait that never ends fails the test.
 setTimeout(() => assert.fail("the test hangs"), 300_000).unref();
@@ -104,6 +104,26 @@ assert.deepEqual(
   numbers,
 );
 assert.deepEqual(await client.getSet("js/set"), new Set("b"));
+
+// Concurrent plain writes share updates of a limited size. A refused one fails no other.
+const keys = Array.from({ length: 1_100 }, (_, number) => `js/many/${number}`);
+const idsOf = (receipts: { id: string }[]) => new Set(receipts.map(({ id }) => id));
+for (const options of [{}, { ttlMs: 600_000 }]) {
+  const ids = idsOf(await Promise.all(keys.map((key) => client.put(key, key, options))));
+  assert(ids.size > 1 && ids.size < 20, `${ids.size} updates`);
+  const items = await Array.fromAsync(client.scan("js/many/"));
+  const isRight = ({ key, values, ttlMs }: Item) =>
+    values.length === 1 && values[0].text === key && ttlMs === (options.ttlMs ?? null);
+  assert.equal(items.filter(isRight).length, keys.length);
+}
+assert(idsOf(await Promise.all(keys.map((key) => client.delete(key)))).size < 20);
+await Promise.all([
+  client.put("js/many/valid", "", { ttlMs: 600_000 }),
+  assert.rejects(client.put("js/many/invalid", "", { ttlMs: 2 ** 52 }), {
+    message: /^(?!.*batch).*time to live/,
+  }),
+]);
+assert.deepEqual(await Array.fromAsync(client.keys("js/many/")), ["js/many/valid"]);
 
 // An error of the work frees the lock, and aborts its signal. A false condition is not the loss of the lock.
 const long = { ttlMs: 3_600_000 };

@@ -66,9 +66,9 @@ export declare class Client {
     elements(key: string, options?: PageOptions): Pages<Value>;
     /** Yields all data under `prefix` with their deadlines, as an export needs them. Locks are left out. */
     parts(prefix: string, options?: ReadOptions): Pages<Part>;
-    /** Writes a text or bytes. */
+    /** Writes a text or bytes. Concurrent calls without a condition or a context can share one update. */
     put(key: string, value: string | Uint8Array, options?: PutOptions & WriteOptions): Promise<Receipt>;
-    /** Deletes a key. */
+    /** Deletes a key. Concurrent calls without a condition or a context can share one update. */
     delete(key: string, options?: {
         ifVersion?: string;
     } & WriteOptions): Promise<Receipt>;

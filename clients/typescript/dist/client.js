@@ -152,15 +152,15 @@ export class Client {
     parts(prefix, options = {}) {
         return this.#pages("parts", checkTexts({ prefix }), checkOptions(options, "fresh"), pageOfParts);
     }
-    /** Writes a text or bytes. */
+    /** Writes a text or bytes. Concurrent calls without a condition or a context can share one update. */
     async put(key, value, options = {}) {
         checkOptions(options, "ttlMs", "ifVersion", "ifAbsent", "context");
-        return this.#change(putOf(key, value, options), options, conditionsOf(key, options));
+        return this.#replace(putOf(key, value, options), options, conditionsOf(key, options));
     }
-    /** Deletes a key. */
+    /** Deletes a key. Concurrent calls without a condition or a context can share one update. */
     async delete(key, options = {}) {
         checkOptions(options, "ifVersion", "context");
-        return this.#change({ delete: checkText(key, "key") }, options, conditionsOf(key, options));
+        return this.#replace({ delete: checkText(key, "key") }, options, conditionsOf(key, options));
     }
     /** Deletes the keys that begin with `prefix`, which must not be empty. */
     async deletePrefix(prefix, options = {}) {
@@ -380,9 +380,13 @@ export class Client {
             throw wrongType(key, type);
         return answer.values;
     }
-    #change(change, { context }, conditions = []) {
-        const needsBatch = conditions.length > 0 || context !== undefined;
-        return this.#writer.write(this.#session, needsBatch ? batchOf([change], conditions, context) : change);
+    #change(change, { context }) {
+        return this.#writer.write(this.#session, context === undefined ? change : batchOf([change], [], context));
+    }
+    #replace(change, { context }, conditions) {
+        if (!conditions.length && context === undefined)
+            return this.#writer.writePlain(this.#session, change);
+        return this.#writer.write(this.#session, batchOf([change], conditions, context));
     }
     /**
      * Looks up a key whose values the caller is about to replace.

@@ -19,6 +19,14 @@ export type RawPart = {
     ttl_ms: string | null;
     expires_ms: string | null;
 };
+/** A change that replaces or deletes one whole key. */
+export type PlainChange = Extract<Change, {
+    put: unknown;
+} | {
+    write: unknown;
+} | {
+    delete: unknown;
+}>;
 /** A part of a key that an operation changes. */
 export interface Target {
     key: string;
@@ -38,7 +46,7 @@ export interface Summary {
 }
 /** Summarises an operation. Accepts any JSON, because only the server decides what is valid. */
 export declare function summarise(operation: unknown): Summary;
-export declare function putOf(key: string, value: string | Uint8Array, options: ExpiryOptions): Change;
+export declare function putOf(key: string, value: string | Uint8Array, options: ExpiryOptions): PlainChange;
 export declare function withExpiry<Fields extends object>(fields: Fields, { ttlMs }: ExpiryOptions): Fields;
 export declare function blobOf(value: string | Uint8Array): {
     text: string;

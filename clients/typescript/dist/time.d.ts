@@ -25,6 +25,8 @@ export declare function now(): number;
 export declare function startTimer(ms: number, onTimeout: () => void): Timer;
 /** Returns whether a test has replaced Node's `setImmediate` by one that may never call back. */
 export declare function isImmediateFaked(): boolean;
+/** Resolves when the callbacks that are ready now have run, so that their calls can share a request. */
+export declare function endOfTurn(): Promise<void>;
 /** Waits for a time, and rejects if the signal aborts before. */
 export declare function sleep(ms: number, signal?: AbortSignal): Promise<void>;
 /** Waits for a promise, but returns `undefined` after a time or when the signal aborts. */

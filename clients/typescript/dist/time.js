@@ -111,6 +111,13 @@ export function isImmediateFaked() {
     }
     return immediate.isFaked;
 }
+/** Resolves when the callbacks that are ready now have run, so that their calls can share a request. */
+export function endOfTurn() {
+    // Only the callers of one callback can then share it, but no fake holds up a promise.
+    if (!isNode || isImmediateFaked())
+        return Promise.resolve();
+    return new Promise((resolve) => setImmediate(resolve));
+}
 /** Waits for a time, and rejects if the signal aborts before. */
 export async function sleep(ms, signal) {
     await new Scope(signal).closeAfter(ms).closed();

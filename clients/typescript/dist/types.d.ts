@@ -62,7 +62,10 @@ export type Pages<T> = AsyncGenerator<T, void> & {
      */
     readonly after: string | null;
 };
-/** The acknowledgement of an update. An ordered update has its `position` among all ordered ones. */
+/**
+ * The acknowledgement of an update. An ordered update has its `position` among all ordered ones. Calls that
+ * have shared an update have the same `id`.
+ */
 export type Receipt = {
     id: string;
     position?: number;

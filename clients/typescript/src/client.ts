@@ -29,6 +29,7 @@ import {
   conditionsOf,
   decodeItem,
   decodeValue,
+  type PlainChange,
   putOf,
   type RawItem,
   type RawValue,
@@ -233,20 +234,20 @@ export class Client {
     return this.#pages("parts", checkTexts({ prefix }), checkOptions(options, "fresh"), pageOfParts);
   }
 
-  /** Writes a text or bytes. */
+  /** Writes a text or bytes. Concurrent calls without a condition or a context can share one update. */
   async put(
     key: string,
     value: string | Uint8Array,
     options: PutOptions & WriteOptions = {},
   ): Promise<Receipt> {
     checkOptions(options, "ttlMs", "ifVersion", "ifAbsent", "context");
-    return this.#change(putOf(key, value, options), options, conditionsOf(key, options));
+    return this.#replace(putOf(key, value, options), options, conditionsOf(key, options));
   }
 
-  /** Deletes a key. */
+  /** Deletes a key. Concurrent calls without a condition or a context can share one update. */
   async delete(key: string, options: { ifVersion?: string } & WriteOptions = {}): Promise<Receipt> {
     checkOptions(options, "ifVersion", "context");
-    return this.#change({ delete: checkText(key, "key") }, options, conditionsOf(key, options));
+    return this.#replace({ delete: checkText(key, "key") }, options, conditionsOf(key, options));
   }
 
   /** Deletes the keys that begin with `prefix`, which must not be empty. */
@@ -529,9 +530,13 @@ export class Client {
     return answer.values;
   }
 
-  #change(change: Change, { context }: WriteOptions, conditions: Condition[] = []): Promise<Receipt> {
-    const needsBatch = conditions.length > 0 || context !== undefined;
-    return this.#writer.write(this.#session, needsBatch ? batchOf([change], conditions, context) : change);
+  #change(change: Change, { context }: WriteOptions): Promise<Receipt> {
+    return this.#writer.write(this.#session, context === undefined ? change : batchOf([change], [], context));
+  }
+
+  #replace(change: PlainChange, { context }: WriteOptions, conditions: Condition[]): Promise<Receipt> {
+    if (!conditions.length && context === undefined) return this.#writer.writePlain(this.#session, change);
+    return this.#writer.write(this.#session, batchOf([change], conditions, context));
   }
 
   /**

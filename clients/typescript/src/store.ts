@@ -32,6 +32,9 @@ export type RawItem = { key: string; values: RawValue[]; version: string; ttl_ms
 /** A part in the JSON of the API. */
 export type RawPart = { key: string; value: RawValue; ttl_ms: string | null; expires_ms: string | null };
 
+/** A change that replaces or deletes one whole key. */
+export type PlainChange = Extract<Change, { put: unknown } | { write: unknown } | { delete: unknown }>;
+
 /** A part of a key that an operation changes. */
 export interface Target {
   key: string;
@@ -77,7 +80,7 @@ export function summarise(operation: unknown): Summary {
   return { targets, deletedPrefixes, isCausal, isCheckable };
 }
 
-export function putOf(key: string, value: string | Uint8Array, options: ExpiryOptions): Change {
+export function putOf(key: string, value: string | Uint8Array, options: ExpiryOptions): PlainChange {
   if (typeof value === "string" && !options.ttlMs) return { put: checkTexts({ key, value }) };
   return { write: withExpiry({ key: checkText(key, "key"), value: blobOf(value) }, options) };
 }

@@ -127,6 +127,13 @@ export function isImmediateFaked(): boolean {
   return immediate.isFaked;
 }
 
+/** Resolves when the callbacks that are ready now have run, so that their calls can share a request. */
+export function endOfTurn(): Promise<void> {
+  // Only the callers of one callback can then share it, but no fake holds up a promise.
+  if (!isNode || isImmediateFaked()) return Promise.resolve();
+  return new Promise((resolve) => setImmediate(resolve));
+}
+
 /** Waits for a time, and rejects if the signal aborts before. */
 export async function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   await new Scope(signal).closeAfter(ms).closed();

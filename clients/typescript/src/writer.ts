@@ -5,46 +5,63 @@ import { toJson } from "./json.js";
 import { hasCode, isTransient } from "./problems.js";
 import type { Server } from "./server.js";
 import type { Session } from "./session.js";
-import { type Summary, summarise } from "./store.js";
+import { type PlainChange, type Summary, summarise } from "./store.js";
 import { now } from "./time.js";
 import type { Receipt } from "./types.js";
-import { sendUpdate } from "./update.js";
+import { sendUpdate, type UpdateOptions } from "./update.js";
+import { WriteGroups } from "./write-groups.js";
 
 /** Resolves when a write has ended, with its error if it has failed. */
 type PendingWrite = Promise<unknown>;
+
+type Send = (options: UpdateOptions) => Promise<Receipt>;
 
 export class Writer {
   /** The last unfinished write of each part of each key. The part `null` is the whole key. */
   readonly #keys = new Map<string, Map<unknown, PendingWrite>>();
   /** The unfinished deletions by prefix. */
   readonly #deletions = new Map<PendingWrite, string[]>();
+  readonly #groups = new WriteGroups();
 
   /** Sends an operation after the earlier ones that change the same key, element or field. */
   write(session: Session, operation: unknown, server?: Server): Promise<Receipt> {
     const body = toJson(operation);
-    const summary = summarise(operation);
-    const purpose = summary.isCausal ? "causal requests" : "ordered requests";
-    const isCheckable = summary.isCheckable && session.cluster.isStore;
+    const send = (options: UpdateOptions) => sendUpdate(session, body, { ...options, server });
+    return this.#inOrder(session, summarise(operation), send);
+  }
 
-    const calledAt = now();
-    const result = Promise.all(this.#predecessors(summary)).then((errors) => {
-      // Time in the queue counts towards the timeout only if an earlier write failed in an outage. So a long
-      // queue does not time out while it makes progress, but fails quickly when the cluster is down.
-      const began = errors.some(isTransient) ? calledAt : now();
-      if (now() >= began + session.timeoutMs && errors.some((error) => hasCode(error, "overloaded"))) {
-        const message = "the time ran out behind earlier writes of the same key: start fewer at once";
-        throw new UnavailableError("overloaded", message);
-      }
+  /** Writes or deletes a whole key like `write`, but can share an update with concurrent calls. */
+  writePlain(session: Session, change: PlainChange): Promise<Receipt> {
+    // Another service can have operations of these names, and no batches.
+    if (!session.cluster.isStore) return this.write(session, change);
 
-      return sendUpdate(session, body, { purpose, began, server, isCheckable });
-    });
+    const body = toJson(change);
+    const summary = summarise(change);
+    const kind = "delete" in change ? "deletion" : summary.isCheckable ? "lasting" : "expiring";
 
-    const pending = result.then(
-      () => undefined,
-      (error) => error,
+    // A write that has lost time in an outage must not pass its deadline on to a group.
+    return this.#inOrder(session, summary, (options) =>
+      options.began === undefined
+        ? this.#groups.send(session, body, kind, options)
+        : sendUpdate(session, body, options),
     );
+  }
+
+  #inOrder(session: Session, summary: Summary, send: Send): Promise<Receipt> {
+    const options: UpdateOptions = {
+      purpose: summary.isCausal ? "causal requests" : "ordered requests",
+      isCheckable: summary.isCheckable && session.cluster.isStore,
+    };
+
+    const predecessors = this.#predecessors(summary);
+    const result = predecessors.length ? sendAfter(predecessors, session, options, send) : send(options);
+
+    const forget = (error?: unknown) => {
+      this.#forget(pending, summary);
+      return error;
+    };
+    const pending: PendingWrite = result.then(() => forget(), forget);
     this.#remember(pending, summary);
-    void pending.then(() => this.#forget(pending, summary));
     return result;
   }
 
@@ -98,4 +115,24 @@ export class Writer {
 
     this.#deletions.delete(write);
   }
+}
+
+async function sendAfter(
+  predecessors: PendingWrite[],
+  session: Session,
+  options: UpdateOptions,
+  send: Send,
+): Promise<Receipt> {
+  const began = now();
+  const errors = await Promise.all(predecessors);
+
+  // Time in the queue counts towards the timeout only if an earlier write failed in an outage. So a long
+  // queue does not time out while it makes progress, but fails quickly when the cluster is down.
+  if (!errors.some(isTransient)) return send(options);
+
+  if (now() >= began + session.timeoutMs && errors.some((error) => hasCode(error, "overloaded"))) {
+    const message = "the time ran out behind earlier writes of the same key: start fewer at once";
+    throw new UnavailableError("overloaded", message);
+  }
+  return send({ ...options, began });
 }
