@@ -38,6 +38,8 @@ class FakeServer {
   /** Returns the error with which the server answers an update, if it does. */
   refuse: (body: string) => Refusal | undefined = () => undefined;
   readonly updates: string[] = [];
+  /** The head of each update. */
+  readonly heads: Pick<IncomingMessage, "method" | "url" | "headers">[] = [];
   readonly held: (() => void)[] = [];
   readonly watches: ServerResponse[] = [];
   readonly #events = new EventEmitter();
@@ -73,16 +75,22 @@ class FakeServer {
     for (const answer of this.held) answer();
   }
 
-  #respond({ method, url = "" }: IncomingMessage, body: string, response: ServerResponse): void {
+  #respond({ method, url = "", headers }: IncomingMessage, body: string, response: ServerResponse): void {
     if (method === "HEAD") this.pings++;
-    if (url === "/v1/update") this.updates.push(body);
+    const isUpdate = url === "/v1/update" || method === "PUT";
+    if (isUpdate) this.updates.push(body);
+    if (isUpdate) this.heads.push({ method, url, headers });
     if (body.startsWith('{"lock"')) this.#holder = JSON.parse(body).lock.holder;
 
     const result = { position: "1", answer: { value: null, values: [{ text: this.#holder }] } };
     const answer = () => response.setHeader("Chinwag-Session", "token").end(JSON.stringify(result));
-    const refusal = url === "/v1/update" && this.refuse(body);
+    const refuse = (refusal: Refusal) =>
+      response
+        .writeHead(refusal.status, { "Chinwag-Session": "token" })
+        .end(JSON.stringify({ message: "", ...refusal }));
+    const refusal = isUpdate && this.refuse(body);
     if (url.startsWith("/v1/watch")) this.watches.push(response);
-    else if (refusal) response.writeHead(refusal.status).end(JSON.stringify({ message: "", ...refusal }));
+    else if (refusal) refuse(refusal);
     else if (url === "/v1/update" && !this.hasQuorum) response.writeHead(503).end(NO_QUORUM);
     else if (body.includes("slow") && this.#isHolding) this.held.push(answer);
     else answer();
@@ -261,6 +269,51 @@ test("a group in doubt is never divided", LIMIT, async (context) => {
 
   assert.deepEqual(outcomes, ["forbidden, in doubt", "forbidden, in doubt"]);
   assert.deepEqual(keysWrittenAt(server), ["a b", "a b"]);
+});
+
+const LARGE = "x".repeat(20_000);
+
+/** Returns a client whose server has accepted a checked update, and has then forgotten all updates. */
+async function directClient(server: FakeServer): Promise<Client> {
+  const client = new Client(server.url);
+  while (!server.heads.some(({ headers }) => headers["chinwag-checked"])) await client.put("key", "");
+  server.heads.length = 0;
+  return client;
+}
+
+function formsAt({ heads }: FakeServer): string[] {
+  return heads.map(({ method, headers }) => (headers["chinwag-checked"] ? `checked ${method}` : `${method}`));
+}
+
+/** A proxy could repeat a `PUT`, and return the refusal of the second copy. */
+test("only a checked update is sent without JSON", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = await directClient(server);
+
+  await new Client(server.url).put("unknown route", LARGE);
+  await client.put("expiring", LARGE, { ttlMs: 1_000 });
+  await client.withSession("").put("no recent token", LARGE);
+  const refusals = [{ status: 428, code: "indirect_connection", may_take_effect: false }];
+  server.refuse = () => refusals.shift();
+  await client.put("new proxy", LARGE);
+  await client.put("known proxy", LARGE);
+
+  assert.deepEqual(formsAt(server), ["POST", "POST", "checked PUT", "checked PUT", "POST", "POST"]);
+});
+
+test("a write without JSON is retried as the same update", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = await directClient(server);
+  const refusals = [{ status: 502 } as Refusal];
+  server.refuse = () => refusals.shift();
+
+  await client.put("key", LARGE);
+
+  const [first, retry] = server.heads.map(({ headers }) =>
+    ["idempotency-key", "chinwag-session", "chinwag-token-age"].map((name) => headers[name]),
+  );
+  assert.deepEqual([formsAt(server), retry], [["checked PUT", "POST"], first]);
+  assert.deepEqual(JSON.parse(server.updates.at(-1) ?? ""), { put: { key: "key", value: LARGE } });
 });
 
 /**

@@ -3,6 +3,9 @@ import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
 import { Client, DeclinedError, type Item } from "chinwag";
 
+/** A request as undici reports it. `headers` has each name before its value. */
+type SentRequest = { method: string; path: string; headers: string[] };
+
 // A wait that never ends fails the test.
 setTimeout(() => assert.fail("the test hangs"), 300_000).unref();
 const first = process.argv[2];
@@ -72,6 +75,42 @@ for (const text of ["", " !#[]~é\u2028\ud7ff", '"', "\\", "\0", "\x1f", "😀",
 }
 await assert.rejects(client.update({ "\udfff": 1 }), /name of a property/);
 await assert.rejects(client.query({ read: ["a", "\udfff"] }), /the property 1/);
+
+// A large value travels without JSON once a checked update has succeeded.
+const rawWrites: SentRequest[] = [];
+subscribe("undici:request:create", (message) => {
+  const { request } = message as { request: SentRequest };
+  if (request.method === "PUT") rawWrites.push(request);
+});
+const largeText = '\ufeff"é😀\0'.repeat(5_000);
+const oddKey = "js//é ?#%2F+\\\0/";
+let rawId = "";
+while (!rawWrites.length) rawId = (await client.put("js/raw", largeText)).id;
+
+// The server takes its JSON for a retry of the same update.
+const [{ headers }] = rawWrites;
+const identity = ["Idempotency-Key", "Chinwag-Session", "Chinwag-Token-Age"];
+const retry = await fetch(`${first}/v1/update`, {
+  method: "POST",
+  headers: Object.fromEntries(identity.map((name) => [name, headers[headers.indexOf(name) + 1]])),
+  body: JSON.stringify({ put: { key: "js/raw", value: largeText } }),
+});
+assert.deepEqual(await retry.json(), { id: rawId });
+
+// Keys and values arrive unchanged in either form, even if the caller reuses its buffer.
+for (const key of ["js/raw", oddKey, "js/../raw", `js/${"€".repeat(5_000)}`, ""]) {
+  const bytes = Buffer.alloc(20_000, 255);
+  const written = client.put(key, bytes);
+  bytes.fill(0);
+  await written;
+  assert.deepEqual((await client.lookup(key)).values, [{ bytes: new Uint8Array(20_000).fill(255) }]);
+
+  await client.put(key, largeText);
+  assert.deepEqual((await client.lookup(key)).values, [{ text: largeText }]);
+  await client.delete(key);
+}
+const rawKeys = rawWrites.map(({ path }) => decodeURIComponent(path.replace("/v1/kv/", "")));
+assert.deepEqual(new Set(rawKeys), new Set(["js/raw", oddKey]));
 
 // A request that is too large and a read of another type have their codes.
 const large = "x".repeat(30_000_000);

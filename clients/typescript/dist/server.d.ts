@@ -24,6 +24,8 @@ export declare class Server {
      * socket, or if the server is behind a proxy or a NAT.
      */
     acceptsCheckedUpdates: boolean;
+    /** Whether a checked update has succeeded here, and none has since been refused for a reason that can last. */
+    hasAcceptedCheckedUpdate: boolean;
     constructor(url: string, commonHeaders: Record<string, string>, isClientBusy: () => boolean);
     /** The time of the last response. */
     get heardAt(): number;

@@ -34,6 +34,8 @@ export class Server {
      * socket, or if the server is behind a proxy or a NAT.
      */
     acceptsCheckedUpdates;
+    /** Whether a checked update has succeeded here, and none has since been refused for a reason that can last. */
+    hasAcceptedCheckedUpdate = false;
     #transport;
     #pools = {};
     #isClientBusy;

@@ -1,4 +1,5 @@
 import { type CallOptions } from "./failover.js";
+import type { LargeWrite } from "./large-write.js";
 import type { Session } from "./session.js";
 import type { Receipt } from "./types.js";
 export interface UpdateOptions extends CallOptions {
@@ -9,4 +10,7 @@ export interface UpdateOptions extends CallOptions {
     /** Called each time before the update is sent. */
     onSend?: () => void;
 }
-export declare function sendUpdate(session: Session, body: string, options: UpdateOptions): Promise<Receipt>;
+/** The JSON of an operation, or a write that makes it only if necessary. */
+type Body = string | LargeWrite;
+export declare function sendUpdate(session: Session, body: Body, options: UpdateOptions): Promise<Receipt>;
+export {};

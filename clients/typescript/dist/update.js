@@ -4,6 +4,9 @@
 // current token first. A checked update saves this round trip: it carries the tokens that the session already
 // has, and the server refuses it if they miss a value that it should replace.
 //
+// A large value is cheaper as the body of a `PUT`. But proxies repeat that method by themselves, and can change
+// the key in its path. So only a checked update has this form, because it has no effect behind a proxy.
+//
 // An update is in doubt if an attempt may have taken effect without a reply saying so. Its retries must then
 // carry the same idempotency key, tokens and token age, because these identify the update.
 import { sessionHeaders } from "./attempt.js";
@@ -40,7 +43,7 @@ class Update {
     #body;
     #options;
     #series;
-    #isFirstTry = true;
+    #isFirstAttempt = true;
     /** The tokens of the session that the update depends on. */
     #tokens = [];
     /**
@@ -78,14 +81,19 @@ class Update {
         const shortfall = this.#shortfalls.get(attempt.server);
         if (shortfall && attempt.deadline - now() < LAST_TRY_MS + 2 * attempt.server.roundTripMs)
             throw shortfall;
-        const mayBeChecked = this.#options.isCheckable && this.#isFirstTry;
-        this.#isFirstTry = false;
+        const { server } = attempt;
+        const mayBeChecked = this.#options.isCheckable && this.#isFirstAttempt && server.acceptsCheckedUpdates;
+        this.#isFirstAttempt = false;
         this.#tokens = await this.#session.tokensFor(attempt);
-        const ageMs = this.#session.tokenAgeMs(attempt.server);
-        if (mayBeChecked && attempt.server.acceptsCheckedUpdates && ageMs < TOKEN_AGE_MS_MAX) {
-            return await this.#sendChecked(attempt, ageMs);
+        const ageMs = this.#session.tokenAgeMs(server);
+        if (mayBeChecked && ageMs < TOKEN_AGE_MS_MAX)
+            return await this.#sendChecked(attempt, this.#tokens, ageMs);
+        const reply = await attempt.get("/v1/session", this.#tokens);
+        if (!mayBeChecked || !reply.token || !this.#rawFormAt(server)) {
+            return await this.#sendWithTokenOf(attempt, reply);
         }
-        return await this.#sendWithTokenOf(attempt, await attempt.get("/v1/session", this.#tokens));
+        attempt.allowTimeForConsensus();
+        return await this.#sendChecked(attempt, [reply.token], 0);
     }
     /**
      * Sends a checked update, and falls back to an ordinary one if the check fails.
@@ -93,17 +101,27 @@ class Update {
      * The request names the addresses of its socket, and the server accepts it only if it sees the same ones.
      * Otherwise a proxy could send two copies, and return the refusal of one although the other took effect.
      */
-    async #sendChecked(attempt, ageMs) {
-        this.#renewIdentity(this.#tokens);
+    async #sendChecked(attempt, tokens, ageMs) {
+        const { server } = attempt;
+        this.#renewIdentity(tokens);
         this.#identity["Chinwag-Token-Age"] = String(Math.ceil(ageMs));
-        const reply = await this.#post(attempt, "Chinwag-Checked");
+        const request = this.#rawFormAt(server)?.rawRequest(this.#identity) ?? this.#jsonRequest();
+        request.addressHeader = "Chinwag-Checked";
+        const reply = await this.#post(attempt, request);
+        if (!reply.error)
+            server.hasAcceptedCheckedUpdate = true;
         if (!reply.error || attempt.mayTakeEffect)
             return reply;
-        if (!REFUSAL_CODES.includes(reply.error.code))
-            return reply;
-        if (reply.error.code === "indirect_connection")
-            attempt.server.acceptsCheckedUpdates = false;
-        return await this.#sendWithTokenOf(attempt, reply);
+        const { code } = reply.error;
+        if (code !== "token_outdated")
+            server.hasAcceptedCheckedUpdate = false;
+        if (code === "indirect_connection")
+            server.acceptsCheckedUpdates = false;
+        return REFUSAL_CODES.includes(code) ? await this.#sendWithTokenOf(attempt, reply) : reply;
+    }
+    /** Returns the write if it is large, unless the server may refuse its check, so that it would go twice. */
+    #rawFormAt(server) {
+        return typeof this.#body !== "string" && server.hasAcceptedCheckedUpdate ? this.#body : undefined;
     }
     /**
      * Sends a new update with the token of a reply. The session does not adopt this token, because it would
@@ -127,9 +145,12 @@ class Update {
         this.#identity = sessionHeaders(tokens);
         this.#identity["Idempotency-Key"] = this.#series.next();
     }
-    #post(attempt, addressHeader) {
+    #jsonRequest() {
+        const body = typeof this.#body === "string" ? this.#body : this.#body.json;
+        return { method: "POST", path: "/v1/update", headers: this.#identity, body };
+    }
+    #post(attempt, request = this.#jsonRequest()) {
         this.#options.onSend?.();
-        const headers = this.#identity;
-        return attempt.send({ method: "POST", path: "/v1/update", headers, body: this.#body, addressHeader });
+        return attempt.send(request);
     }
 }

@@ -1,6 +1,7 @@
 // Sends the writes of one client, and keeps those of the same key in the order of their calls.
 import { UnavailableError } from "./errors.js";
 import { toJson } from "./json.js";
+import { LargeWrite } from "./large-write.js";
 import { hasCode, isTransient } from "./problems.js";
 import { summarise } from "./store.js";
 import { now } from "./time.js";
@@ -23,8 +24,11 @@ export class Writer {
         // Another service can have operations of these names, and no batches.
         if (!session.cluster.isStore)
             return this.write(session, change);
-        const body = toJson(change);
         const summary = summarise(change);
+        const large = LargeWrite.of(change);
+        if (large)
+            return this.#inOrder(session, summary, (options) => sendUpdate(session, large, options));
+        const body = toJson(change);
         const kind = "delete" in change ? "deletion" : summary.isCheckable ? "lasting" : "expiring";
         // A write that has lost time in an outage must not pass its deadline on to a group.
         return this.#inOrder(session, summary, (options) => options.began === undefined

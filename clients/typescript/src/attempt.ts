@@ -110,7 +110,7 @@ export class Attempt {
 
   /** Sends a request once. Rejects if there is no response, or if it comes from another timeline. */
   async send(request: HttpRequest): Promise<Reply> {
-    const isUpdate = request.path === "/v1/update";
+    const isUpdate = request.path === "/v1/update" || request.method === "PUT";
     const wasInDoubt = this.mayTakeEffect;
     this.mayTakeEffect ||= isUpdate;
 

@@ -51,6 +51,8 @@ export class Server {
    * socket, or if the server is behind a proxy or a NAT.
    */
   acceptsCheckedUpdates: boolean;
+  /** Whether a checked update has succeeded here, and none has since been refused for a reason that can last. */
+  hasAcceptedCheckedUpdate = false;
 
   readonly #transport: Transport;
   readonly #pools: Partial<Record<Purpose, Pool>> = {};

@@ -15,10 +15,10 @@ export interface Transport {
 }
 
 export interface HttpRequest {
-  method: "GET" | "HEAD" | "POST";
+  method: "GET" | "HEAD" | "POST" | "PUT";
   path: string;
   headers?: Record<string, string>;
-  body?: string;
+  body?: string | Uint8Array<ArrayBuffer>;
   /** The name of a header that gets the local and the remote address of this request's socket. */
   addressHeader?: string;
   /** Whether a successful response has a `stream` in place of its `body`. */

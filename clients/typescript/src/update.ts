@@ -4,6 +4,9 @@
 // current token first. A checked update saves this round trip: it carries the tokens that the session already
 // has, and the server refuses it if they miss a value that it should replace.
 //
+// A large value is cheaper as the body of a `PUT`. But proxies repeat that method by themselves, and can change
+// the key in its path. So only a checked update has this form, because it has no effect behind a proxy.
+//
 // An update is in doubt if an attempt may have taken effect without a reply saying so. Its retries must then
 // carry the same idempotency key, tokens and token age, because these identify the update.
 
@@ -11,9 +14,11 @@ import { type Attempt, type Reply, sessionHeaders } from "./attempt.js";
 import { type ChinwagError, DeclinedError } from "./errors.js";
 import { type CallOptions, withFailover } from "./failover.js";
 import type { KeySeries } from "./idempotency.js";
+import type { LargeWrite } from "./large-write.js";
 import type { Server } from "./server.js";
 import type { Session } from "./session.js";
 import { now } from "./time.js";
+import type { HttpRequest } from "./transport.js";
 import type { Receipt } from "./types.js";
 
 /**
@@ -40,7 +45,10 @@ export interface UpdateOptions extends CallOptions {
   onSend?: () => void;
 }
 
-export async function sendUpdate(session: Session, body: string, options: UpdateOptions): Promise<Receipt> {
+/** The JSON of an operation, or a write that makes it only if necessary. */
+type Body = string | LargeWrite;
+
+export async function sendUpdate(session: Session, body: Body, options: UpdateOptions): Promise<Receipt> {
   const update = new Update(session, body, options);
 
   try {
@@ -55,10 +63,10 @@ export async function sendUpdate(session: Session, body: string, options: Update
 
 class Update {
   readonly #session: Session;
-  readonly #body: string;
+  readonly #body: Body;
   readonly #options: UpdateOptions;
   #series: KeySeries | undefined;
-  #isFirstTry = true;
+  #isFirstAttempt = true;
   /** The tokens of the session that the update depends on. */
   #tokens: string[] = [];
   /**
@@ -69,7 +77,7 @@ class Update {
   /** The errors of the servers that have lacked the update's dependencies. */
   readonly #shortfalls = new Map<Server, ChinwagError>();
 
-  constructor(session: Session, body: string, options: UpdateOptions) {
+  constructor(session: Session, body: Body, options: UpdateOptions) {
     this.#session = session;
     this.#body = body;
     this.#options = options;
@@ -98,15 +106,22 @@ class Update {
     const shortfall = this.#shortfalls.get(attempt.server);
     if (shortfall && attempt.deadline - now() < LAST_TRY_MS + 2 * attempt.server.roundTripMs) throw shortfall;
 
-    const mayBeChecked = this.#options.isCheckable && this.#isFirstTry;
-    this.#isFirstTry = false;
+    const { server } = attempt;
+    const mayBeChecked = this.#options.isCheckable && this.#isFirstAttempt && server.acceptsCheckedUpdates;
+    this.#isFirstAttempt = false;
     this.#tokens = await this.#session.tokensFor(attempt);
 
-    const ageMs = this.#session.tokenAgeMs(attempt.server);
-    if (mayBeChecked && attempt.server.acceptsCheckedUpdates && ageMs < TOKEN_AGE_MS_MAX) {
-      return await this.#sendChecked(attempt, ageMs);
+    const ageMs = this.#session.tokenAgeMs(server);
+    if (mayBeChecked && ageMs < TOKEN_AGE_MS_MAX)
+      return await this.#sendChecked(attempt, this.#tokens, ageMs);
+
+    const reply = await attempt.get("/v1/session", this.#tokens);
+    if (!mayBeChecked || !reply.token || !this.#rawFormAt(server)) {
+      return await this.#sendWithTokenOf(attempt, reply);
     }
-    return await this.#sendWithTokenOf(attempt, await attempt.get("/v1/session", this.#tokens));
+
+    attempt.allowTimeForConsensus();
+    return await this.#sendChecked(attempt, [reply.token], 0);
   }
 
   /**
@@ -115,16 +130,26 @@ class Update {
    * The request names the addresses of its socket, and the server accepts it only if it sees the same ones.
    * Otherwise a proxy could send two copies, and return the refusal of one although the other took effect.
    */
-  async #sendChecked(attempt: Attempt, ageMs: number): Promise<Reply> {
-    this.#renewIdentity(this.#tokens);
+  async #sendChecked(attempt: Attempt, tokens: string[], ageMs: number): Promise<Reply> {
+    const { server } = attempt;
+    this.#renewIdentity(tokens);
     this.#identity["Chinwag-Token-Age"] = String(Math.ceil(ageMs));
 
-    const reply = await this.#post(attempt, "Chinwag-Checked");
+    const request = this.#rawFormAt(server)?.rawRequest(this.#identity) ?? this.#jsonRequest();
+    request.addressHeader = "Chinwag-Checked";
+    const reply = await this.#post(attempt, request);
+    if (!reply.error) server.hasAcceptedCheckedUpdate = true;
     if (!reply.error || attempt.mayTakeEffect) return reply;
 
-    if (!REFUSAL_CODES.includes(reply.error.code)) return reply;
-    if (reply.error.code === "indirect_connection") attempt.server.acceptsCheckedUpdates = false;
-    return await this.#sendWithTokenOf(attempt, reply);
+    const { code } = reply.error;
+    if (code !== "token_outdated") server.hasAcceptedCheckedUpdate = false;
+    if (code === "indirect_connection") server.acceptsCheckedUpdates = false;
+    return REFUSAL_CODES.includes(code) ? await this.#sendWithTokenOf(attempt, reply) : reply;
+  }
+
+  /** Returns the write if it is large, unless the server may refuse its check, so that it would go twice. */
+  #rawFormAt(server: Server): LargeWrite | undefined {
+    return typeof this.#body !== "string" && server.hasAcceptedCheckedUpdate ? this.#body : undefined;
   }
 
   /**
@@ -152,9 +177,13 @@ class Update {
     this.#identity["Idempotency-Key"] = this.#series.next();
   }
 
-  #post(attempt: Attempt, addressHeader?: string): Promise<Reply> {
+  #jsonRequest(): HttpRequest {
+    const body = typeof this.#body === "string" ? this.#body : this.#body.json;
+    return { method: "POST", path: "/v1/update", headers: this.#identity, body };
+  }
+
+  #post(attempt: Attempt, request = this.#jsonRequest()): Promise<Reply> {
     this.#options.onSend?.();
-    const headers = this.#identity;
-    return attempt.send({ method: "POST", path: "/v1/update", headers, body: this.#body, addressHeader });
+    return attempt.send(request);
   }
 }

@@ -2,6 +2,7 @@
 
 import { UnavailableError } from "./errors.js";
 import { toJson } from "./json.js";
+import { LargeWrite } from "./large-write.js";
 import { hasCode, isTransient } from "./problems.js";
 import type { Server } from "./server.js";
 import type { Session } from "./session.js";
@@ -35,8 +36,11 @@ export class Writer {
     // Another service can have operations of these names, and no batches.
     if (!session.cluster.isStore) return this.write(session, change);
 
-    const body = toJson(change);
     const summary = summarise(change);
+    const large = LargeWrite.of(change);
+    if (large) return this.#inOrder(session, summary, (options) => sendUpdate(session, large, options));
+
+    const body = toJson(change);
     const kind = "delete" in change ? "deletion" : summary.isCheckable ? "lasting" : "expiring";
 
     // A write that has lost time in an outage must not pass its deadline on to a group.
