@@ -22,8 +22,10 @@ function encode(value, property, depth) {
     if (depth > DEPTH_MAX) {
         throw new TypeError(`${placeOf(property)} must be nested at most ${DEPTH_MAX} levels deep`);
     }
-    if (typeof value === "string")
-        return JSON.stringify(checkText(value, placeOf(property)));
+    if (typeof value === "string") {
+        // Only an error needs the name of the place.
+        return JSON.stringify(value.isWellFormed() ? value : checkText(value, placeOf(property)));
+    }
     if (typeof value === "number" && Math.abs(value) <= Number.MAX_SAFE_INTEGER)
         return String(value);
     if (typeof value === "bigint" || typeof value === "boolean" || value === null)

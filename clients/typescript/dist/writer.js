@@ -51,6 +51,9 @@ export class Writer {
         return result;
     }
     #predecessors({ targets, deletedPrefixes }) {
+        const hasDeletions = deletedPrefixes.length > 0 || this.#deletions.size > 0;
+        if (!hasDeletions && !targets.some(({ key }) => this.#keys.has(key)))
+            return [];
         const earlier = new Set();
         const addWritesOf = (key, part) => {
             const writes = this.#keys.get(key);

@@ -46,7 +46,8 @@ export function checkOptions<T extends object>(options: T, ...names: (keyof type
   const allowed = () => (names.length ? `an object with ${names.join(", ")}` : "left out");
   if (!isPlainObject(options)) throw invalid("the last argument", options, allowed());
 
-  for (const [given, value] of Object.entries(options)) {
+  for (const given of Object.keys(options)) {
+    const value = options[given];
     const name = names.find((known) => known === given);
     if (!name) throw new TypeError(`unknown option ${given}: the options must be ${allowed()}`);
 

@@ -27,7 +27,10 @@ function encode(value: unknown, property: string | number, depth: number): strin
     throw new TypeError(`${placeOf(property)} must be nested at most ${DEPTH_MAX} levels deep`);
   }
 
-  if (typeof value === "string") return JSON.stringify(checkText(value, placeOf(property)));
+  if (typeof value === "string") {
+    // Only an error needs the name of the place.
+    return JSON.stringify(value.isWellFormed() ? value : checkText(value, placeOf(property)));
+  }
   if (typeof value === "number" && Math.abs(value) <= Number.MAX_SAFE_INTEGER) return String(value);
   if (typeof value === "bigint" || typeof value === "boolean" || value === null) return String(value);
   if (value instanceof Uint8Array && property === "bytes") return `"${value.toBase64()}"`;

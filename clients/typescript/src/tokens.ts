@@ -6,10 +6,11 @@ const HAS_PERIOD = 0x20;
 const HAS_TIME = 0x40;
 const IS_FOR_UPDATE = 0x80;
 
-const VARINT = "(?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f]";
+/** The place in a token's text at which the varints begin: after `cw`, the flags and the signature. */
+const VARINTS_AT = 68;
 
-/** The flags of a token, and the first four varints after its signature, as far as it has them. */
-const TOKEN = new RegExp(`^cw([0-9a-f]{2}).{64}${`(${VARINT})?`.repeat(4)}`);
+/** The most bytes in a varint, which are enough for 128 bits. */
+const VARINT_BYTES_MAX = 19;
 
 export interface TokenTime {
   /** When the token was issued, in milliseconds since 1970, or 0 if it has no time. */
@@ -19,29 +20,37 @@ export interface TokenTime {
 
 /** Returns the timeline of a token, or 0 if there is none. */
 export function parseTimeline(token: string): bigint {
-  const { flags, varints } = split(token);
-  return flags & HAS_TIMELINE ? decode(varints[0]) : 0n;
+  if (!(flagsOf(token) & HAS_TIMELINE)) return 0n;
+  return digitsOf(token, 0).reduceRight((number, digit) => (number << 7n) | BigInt(digit), 0n);
 }
 
 export function parseTime(token: string): TokenTime {
-  const { flags, varints } = split(token);
+  const flags = flagsOf(token);
 
   // The time follows the two numbers of the timeline, and the period.
   const index = (flags & HAS_TIMELINE ? 2 : 0) + (flags & HAS_PERIOD ? 1 : 0);
-  const issuedMs = flags & HAS_TIME ? Number(decode(varints[index])) : 0;
+  const digits = flags & HAS_TIME ? digitsOf(token, index) : [];
+  const issuedMs = digits.reduceRight((number, digit) => 128 * number + digit, 0);
   return { issuedMs, isForUpdate: (flags & IS_FOR_UPDATE) !== 0 };
 }
 
-function split(token: string): { flags: number; varints: (string | undefined)[] } {
-  const [, flags = "0", ...varints] = TOKEN.exec(token) ?? [];
-  return { flags: Number.parseInt(flags, 16), varints };
+function flagsOf(token: string): number {
+  return token.startsWith("cw") && token.length >= VARINTS_AT ? byteAt(token, 2) : 0;
 }
 
-function decode(varint = ""): bigint {
-  let number = 0n;
-  for (let end = varint.length; end > 0; end -= 2) {
-    const byte = BigInt(`0x${varint.slice(end - 2, end)}`);
-    number = (number << 7n) | (byte & 0x7fn);
+/** Returns the digits of a token's varint in base 128, the lowest first, or none if it lacks that varint. */
+function digitsOf(token: string, index: number): number[] {
+  const digits: number[] = [];
+  let current = 0;
+
+  for (let at = VARINTS_AT; at + 2 <= token.length && digits.length < VARINT_BYTES_MAX; at += 2) {
+    const byte = byteAt(token, at);
+    if (current === index) digits.push(byte & 0x7f);
+    if (byte < 0x80 && current++ === index) return digits;
   }
-  return number;
+  return [];
+}
+
+function byteAt(token: string, at: number): number {
+  return Number.parseInt(token.slice(at, at + 2), 16);
 }

@@ -110,7 +110,7 @@ export class NodeTransport implements Transport {
           isOver = true;
           this.#origin.giveBack(connection);
           stream?.end();
-          response.body = globalThis.Buffer.concat(chunks).toString();
+          response.body = (chunks.length === 1 ? chunks[0] : globalThis.Buffer.concat(chunks)).toString();
           resolve(response);
         },
         onResponseError: (_, error) => fail(error),

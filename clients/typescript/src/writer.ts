@@ -70,6 +70,9 @@ export class Writer {
   }
 
   #predecessors({ targets, deletedPrefixes }: Summary): PendingWrite[] {
+    const hasDeletions = deletedPrefixes.length > 0 || this.#deletions.size > 0;
+    if (!hasDeletions && !targets.some(({ key }) => this.#keys.has(key))) return [];
+
     const earlier = new Set<PendingWrite>();
     const addWritesOf = (key: string, part: unknown) => {
       const writes = this.#keys.get(key);
