@@ -301,6 +301,37 @@ test("only a checked update is sent without JSON", LIMIT, async (context) => {
   assert.deepEqual(formsAt(server), ["POST", "POST", "checked PUT", "checked PUT", "POST", "POST"]);
 });
 
+test("a read without JSON needs a direct connection, and a large result", LIMIT, async (context) => {
+  const paths: string[] = [];
+  let raw = LARGE;
+  const server = createServer(({ url = "" }, response) => {
+    paths.push(url);
+    const body = url.startsWith("/v1/kv/") ? raw : JSON.stringify({ answer: { value: { text: LARGE } } });
+    response.setHeader("Chinwag-Session", "token").end(body);
+  });
+  context.after(() => server.close().closeAllConnections());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const client = new Client(`http://127.0.0.1:${(server.address() as AddressInfo).port}`);
+  const pathsOfGet = async (options = {}) => {
+    paths.length = 0;
+    assert.deepEqual(await client.get("key", options), { text: LARGE });
+    return paths.join(" ");
+  };
+
+  const found = [await pathsOfGet(), await pathsOfGet()];
+  // Only a checked update goes without a request for its token.
+  while (paths.join() !== "/v1/update") {
+    paths.length = 0;
+    await client.put("other", "");
+  }
+  found.push(await pathsOfGet(), await pathsOfGet({ fresh: true }));
+  raw = "the last waiter of a lock";
+  found.push(await pathsOfGet());
+
+  const [json, direct] = ["/v1/query", "/v1/kv/key?raw=true"];
+  assert.deepEqual(found, [json, json, direct, json, `${direct} ${json}`]);
+});
+
 test("a write without JSON is retried as the same update", LIMIT, async (context) => {
   const server = await FakeServer.start(context);
   const client = await directClient(server);

@@ -1,7 +1,7 @@
 // Tests the parts of the JavaScript client that other clients lack. The argument is the URL of a store.
 import assert from "node:assert/strict";
 import { subscribe } from "node:diagnostics_channel";
-import { Client, DeclinedError, type Item } from "chinwag";
+import { type Change, Client, DeclinedError, type Item, type Value } from "chinwag";
 
 /** A request as undici reports it. `headers` has each name before its value. */
 type SentRequest = { method: string; path: string; headers: string[] };
@@ -83,7 +83,7 @@ subscribe("undici:request:create", (message) => {
   if (request.method === "PUT") rawWrites.push(request);
 });
 const largeText = '\ufeff"é😀\0'.repeat(5_000);
-const oddKey = "js//é ?#%2F+\\\0/";
+const oddKey = "js/é ?#%2F+\\\0";
 let rawId = "";
 while (!rawWrites.length) rawId = (await client.put("js/raw", largeText)).id;
 
@@ -98,7 +98,7 @@ const retry = await fetch(`${first}/v1/update`, {
 assert.deepEqual(await retry.json(), { id: rawId });
 
 // Keys and values arrive unchanged in either form, even if the caller reuses its buffer.
-for (const key of ["js/raw", oddKey, "js/../raw", `js/${"€".repeat(5_000)}`, ""]) {
+for (const key of ["js/raw", oddKey, "js/../raw", "js//raw", `js/${"€".repeat(5_000)}`, ""]) {
   const bytes = Buffer.alloc(20_000, 255);
   const written = client.put(key, bytes);
   bytes.fill(0);
@@ -111,6 +111,31 @@ for (const key of ["js/raw", oddKey, "js/../raw", `js/${"€".repeat(5_000)}`, "
 }
 const rawKeys = rawWrites.map(({ path }) => decodeURIComponent(path.replace("/v1/kv/", "")));
 assert.deepEqual(new Set(rawKeys), new Set(["js/raw", oddKey]));
+
+// A key that was large is read without JSON. Whatever it has become, `get` has its usual answer.
+const rawReads: string[] = [];
+subscribe("undici:request:create", (message) => {
+  const { method, path } = (message as { request: SentRequest }).request;
+  if (method === "GET" && path.startsWith("/v1/kv/")) rawReads.push(path);
+});
+const largeBytes = Uint8Array.from({ length: 200_000 }, (_, index) => index % 251);
+for (const [change, expected] of [
+  [{ put: { key: "js/raw", value: `${largeText}!` } }, { text: `${largeText}!` }],
+  [{ write: { key: "js/raw", value: { bytes: largeBytes } } }, { bytes: largeBytes }],
+  [{ put: { key: "js/raw", value: "short" } }, { text: "short" }],
+  [{ add: { key: "js/raw", amount: 1 } }, { counter: "1" }],
+  [{ delete: "js/raw" }, undefined],
+] as [Change, Value | undefined][]) {
+  await client.put("js/raw", largeText);
+  await client.get("js/raw");
+  await client.batch([{ delete: "js/raw" }, change]);
+  rawReads.length = 0;
+
+  const [value, again] = [await client.get("js/raw"), await client.get("js/raw")];
+
+  const isLarge = expected?.bytes !== undefined || (expected?.text?.length ?? 0) > 1_000;
+  assert.deepEqual([value, again, rawReads.length], [expected, expected, isLarge ? 2 : 1]);
+}
 
 // A request that is too large and a read of another type have their codes.
 const large = "x".repeat(30_000_000);

@@ -6,9 +6,9 @@ import { toJson } from "./json.js";
 import { Lease } from "./lock.js";
 import { changesOfPage, checkPageOptions, PageReader, pageOfElements, pageOfEntries, pageOfItems, pageOfKeys, pageOfParts, toQuery, } from "./pages.js";
 import { hasCode, nullIfDeclined } from "./problems.js";
-import { askReplicas, sendQuery } from "./query.js";
+import { askReplicas, getLarge, sendQuery } from "./query.js";
 import { Session } from "./session.js";
-import { BATCH_CHANGES_MAX, blobOf, conditionsOf, decodeItem, decodeValue, putOf, removalsOf, withExpiry, } from "./store.js";
+import { blobOf, conditionsOf, decodeGet, decodeItem, decodeValue, putOf, withExpiry, } from "./store.js";
 import { closable, follow } from "./subscription.js";
 import { now, sleep } from "./time.js";
 import { startWatch } from "./watch.js";
@@ -67,9 +67,16 @@ export class Client {
         return next === undefined ? answer : { ...answer, next };
     }
     /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
-    async get(key, options) {
-        const { answer } = await this.#ask({ get: checkText(key, "key") }, options);
-        return answer.value === null ? undefined : decodeValue(answer.value);
+    async get(key, options = {}) {
+        const query = { get: checkText(key, "key") };
+        const session = this.#session;
+        const { largeKeys } = session.cluster;
+        const path = largeKeys.pathOf(key);
+        const value = path && !checkOptions(options, "fresh").fresh
+            ? await getLarge(session, toJson(query), path)
+            : decodeGet((await this.#ask(query, options)).answer);
+        largeKeys.onValue(key, value);
+        return value;
     }
     /** Returns all values of a key with its version and the context of this read, even if the key is absent. */
     async lookup(key, options) {
@@ -102,32 +109,6 @@ export class Client {
     async length(key, options) {
         const { answer } = await this.#ask({ length: checkText(key, "key") }, options);
         return Number(answer.length);
-    }
-    /**
-     * Removes all but the last `keep` elements of a set, map or list, and returns how many it has removed.
-     *
-     * Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of a
-     * partition, can leave more until the next call. After an error, some elements may be gone.
-     */
-    async trim(key, keep) {
-        if (!Number.isSafeInteger(keep) || keep < 0)
-            throw invalid("keep", keep, "an integer of at least 0");
-        const session = this.#session;
-        const surplus = (await this.length(key)) - keep;
-        let removed = 0;
-        while (removed < surplus) {
-            const limit = Math.min(surplus - removed, BATCH_CHANGES_MAX);
-            const { elements } = (await this.#ask({ elements: { key, limit } })).answer;
-            // Another client may have trimmed since `length`. Only the page's own total tells which of its
-            // elements have `keep` later ones.
-            const removals = removalsOf(key, elements.values).slice(0, Math.max(0, Number(elements.total) - keep));
-            if (!removals.length)
-                break;
-            session.throwIfLost();
-            await this.batch(removals);
-            removed += removals.length;
-        }
-        return removed;
     }
     /** Yields the keys that begin with `prefix`, which can be empty, without reading their values. */
     keys(prefix, options = {}) {

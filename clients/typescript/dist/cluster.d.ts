@@ -1,4 +1,5 @@
 import { IdempotencyKeys } from "./idempotency.js";
+import { LargeKeys } from "./large-read.js";
 import { MembersClock } from "./members-clock.js";
 import { type Probe, Server } from "./server.js";
 import { type Scope } from "./time.js";
@@ -9,6 +10,7 @@ export declare class Cluster {
     readonly servers: readonly Server[];
     readonly isStore: boolean;
     readonly timelines: Timelines;
+    readonly largeKeys: LargeKeys;
     readonly clock: MembersClock;
     readonly keys: IdempotencyKeys;
     /** The number of requests and watches in progress. */

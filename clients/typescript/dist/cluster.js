@@ -1,5 +1,6 @@
 // The state that all sessions of a client share: its servers, their health, and the idempotency keys.
 import { IdempotencyKeys } from "./idempotency.js";
+import { LargeKeys } from "./large-read.js";
 import { MembersClock } from "./members-clock.js";
 import { CHECK_TIMEOUT_MS, Server, STALL_TIMEOUT_MS } from "./server.js";
 import { now, startTimer } from "./time.js";
@@ -11,6 +12,7 @@ export class Cluster {
     servers;
     isStore;
     timelines;
+    largeKeys = new LargeKeys();
     clock = new MembersClock();
     keys = new IdempotencyKeys();
     /** The number of requests and watches in progress. */

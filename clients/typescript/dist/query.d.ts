@@ -1,6 +1,6 @@
 import { type CallOptions } from "./failover.js";
 import type { Session } from "./session.js";
-import type { ReadOptions, ReplicaState } from "./types.js";
+import type { ReadOptions, ReplicaState, Value } from "./types.js";
 export interface QueryResult<Answer> {
     answer: Answer;
     context: string;
@@ -8,4 +8,6 @@ export interface QueryResult<Answer> {
     next?: string | null;
 }
 export declare function sendQuery<Answer>(session: Session, query: unknown, options: CallOptions & ReadOptions): Promise<QueryResult<Answer>>;
+/** Returns the value of a key that was large before, which `path` can have without JSON. */
+export declare function getLarge(session: Session, body: string, path: string): Promise<Value | undefined>;
 export declare function askReplicas(session: Session): Promise<ReplicaState[]>;

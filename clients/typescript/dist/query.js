@@ -2,18 +2,16 @@
 import { sessionHeaders } from "./attempt.js";
 import { withFailover } from "./failover.js";
 import { toJson } from "./json.js";
+import { readRaw } from "./large-read.js";
+import { decodeGet } from "./store.js";
 export function sendQuery(session, query, options) {
     const body = toJson(query);
-    return withFailover(session, { ...options, query: body }, async (attempt) => {
-        const tokens = await session.tokensFor(attempt);
-        const headers = sessionHeaders(tokens);
-        if (options.fresh)
-            headers["Chinwag-Fresh"] = "true";
-        const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body });
-        const result = attempt.accept(reply, tokens);
-        if (reply.token)
-            session.onSuccess(attempt.server);
-        return result;
+    return withFailover(session, { ...options, query: body }, (attempt) => post(attempt, body, options.fresh));
+}
+/** Returns the value of a key that was large before, which `path` can have without JSON. */
+export function getLarge(session, body, path) {
+    return withFailover(session, { purpose: "causal requests", query: body }, async (attempt) => {
+        return (await readRaw(attempt, path)) ?? decodeGet((await post(attempt, body)).answer);
     });
 }
 export function askReplicas(session) {
@@ -22,4 +20,16 @@ export function askReplicas(session) {
         const reply = await attempt.get("/v1/replicas", tokens);
         return attempt.accept(reply, tokens).replicas;
     });
+}
+async function post(attempt, body, fresh) {
+    const { session } = attempt;
+    const tokens = await session.tokensFor(attempt);
+    const headers = sessionHeaders(tokens);
+    if (fresh)
+        headers["Chinwag-Fresh"] = "true";
+    const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body });
+    const result = attempt.accept(reply, tokens);
+    if (reply.token)
+        session.onSuccess(attempt.server);
+    return result;
 }

@@ -5,6 +5,10 @@ export declare const BATCH_CHANGES_MAX = 1000;
 export type RawValue = Omit<Value, "bytes"> & {
     bytes?: string;
 };
+/** The answer to the query `get`. */
+export type GetAnswer = {
+    value: RawValue | null;
+};
 /** An item in the JSON of the API. */
 export type RawItem = {
     key: string;
@@ -58,6 +62,7 @@ export declare function conditionsOf(key: string, { ifAbsent, ifVersion }: PutOp
 export declare function removalsOf(key: string, values: RawValue[]): Change[];
 export declare function decodeItem({ key, values, version, ttl_ms }: RawItem): Item;
 export declare function decodePart({ key, value, ttl_ms, expires_ms }: RawPart): Part;
+export declare function decodeGet({ value }: GetAnswer): Value | undefined;
 export declare function decodeValue(value: RawValue): Value;
 /** Returns a value that shares nothing with the original. `structuredClone` costs ten times as much. */
 export declare function copyValue(value: Value): Value;

@@ -86,6 +86,9 @@ export function decodePart({ key, value, ttl_ms, expires_ms }) {
     const [ttlMs, expiresMs] = [ttl_ms, expires_ms].map((ms) => (ms === null ? null : Number(ms)));
     return { key, value: decodeValue(value), ttlMs, expiresMs };
 }
+export function decodeGet({ value }) {
+    return value === null ? undefined : decodeValue(value);
+}
 export function decodeValue(value) {
     return value.bytes === undefined ? value : { bytes: Uint8Array.fromBase64(value.bytes) };
 }

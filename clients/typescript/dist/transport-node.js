@@ -53,7 +53,7 @@ export class NodeTransport {
         throw new NotSentError();
     }
     #exchange(connection, request, scope) {
-        const { method, path, body, addressHeader, isStreamed } = request;
+        const { method, path, body, addressHeader, isStreamed, isBinary } = request;
         const headers = Object.assign({}, this.#headers, request.headers);
         if (addressHeader)
             headers[addressHeader] = connection.addresses;
@@ -91,7 +91,10 @@ export class NodeTransport {
                     isOver = true;
                     this.#origin.giveBack(connection);
                     stream?.end();
-                    response.body = (chunks.length === 1 ? chunks[0] : globalThis.Buffer.concat(chunks)).toString();
+                    if (isBinary && isSuccess(response.status))
+                        response.bytes = bytesOf(chunks);
+                    else
+                        response.body = (chunks.length === 1 ? chunks[0] : globalThis.Buffer.concat(chunks)).toString();
                     resolve(response);
                 },
                 onResponseError: (_, error) => fail(error),
@@ -218,6 +221,16 @@ class TextStream {
         }
         throw this.#error;
     }
+}
+/** Returns an array with a buffer of its own, which a `Buffer` can share with other data. */
+function bytesOf(chunks) {
+    const bytes = new Uint8Array(chunks.reduce((length, chunk) => length + chunk.length, 0));
+    let offset = 0;
+    for (const chunk of chunks) {
+        bytes.set(chunk, offset);
+        offset += chunk.length;
+    }
+    return bytes;
 }
 /** Returns an address such as `127.0.0.1:8080` or `[::1]:8080`, without a zone. */
 function formatAddress(ip = "", port = 0) {

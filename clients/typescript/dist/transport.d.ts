@@ -18,12 +18,15 @@ export interface HttpRequest {
     addressHeader?: string;
     /** Whether a successful response has a `stream` in place of its `body`. */
     isStreamed?: boolean;
+    /** Whether a successful response has `bytes` in place of its `body`. Needs a transport with addresses. */
+    isBinary?: boolean;
 }
 export interface HttpResponse {
     status: number;
     /** The names are in lower case. */
     headers: Record<string, string | undefined>;
     body: string;
+    bytes?: Uint8Array;
     stream?: AsyncIterable<string>;
 }
 /** A request failed before any of it was written, so it has no effect. */

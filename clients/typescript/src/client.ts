@@ -21,14 +21,16 @@ import {
   toQuery,
 } from "./pages.js";
 import { hasCode, nullIfDeclined } from "./problems.js";
-import { askReplicas, type QueryResult, sendQuery } from "./query.js";
+import { askReplicas, getLarge, type QueryResult, sendQuery } from "./query.js";
 import { Session } from "./session.js";
 import {
   BATCH_CHANGES_MAX,
   blobOf,
   conditionsOf,
+  decodeGet,
   decodeItem,
   decodeValue,
+  type GetAnswer,
   type PlainChange,
   putOf,
   type RawItem,
@@ -136,9 +138,18 @@ export class Client {
   }
 
   /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
-  async get(key: string, options?: ReadOptions): Promise<Value | undefined> {
-    const { answer } = await this.#ask<{ value: RawValue | null }>({ get: checkText(key, "key") }, options);
-    return answer.value === null ? undefined : decodeValue(answer.value);
+  async get(key: string, options: ReadOptions = {}): Promise<Value | undefined> {
+    const query = { get: checkText(key, "key") };
+    const session = this.#session;
+    const { largeKeys } = session.cluster;
+
+    const path = largeKeys.pathOf(key);
+    const value =
+      path && !checkOptions(options, "fresh").fresh
+        ? await getLarge(session, toJson(query), path)
+        : decodeGet((await this.#ask<GetAnswer>(query, options)).answer);
+    largeKeys.onValue(key, value);
+    return value;
   }
 
   /** Returns all values of a key with its version and the context of this read, even if the key is absent. */

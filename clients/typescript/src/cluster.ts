@@ -1,6 +1,7 @@
 // The state that all sessions of a client share: its servers, their health, and the idempotency keys.
 
 import { IdempotencyKeys } from "./idempotency.js";
+import { LargeKeys } from "./large-read.js";
 import { MembersClock } from "./members-clock.js";
 import { CHECK_TIMEOUT_MS, type Probe, Server, STALL_TIMEOUT_MS } from "./server.js";
 import { now, type Scope, startTimer, type Timer } from "./time.js";
@@ -14,6 +15,7 @@ export class Cluster {
   readonly servers: readonly Server[];
   readonly isStore: boolean;
   readonly timelines: Timelines;
+  readonly largeKeys = new LargeKeys();
   readonly clock = new MembersClock();
   readonly keys = new IdempotencyKeys();
   /** The number of requests and watches in progress. */

@@ -5,14 +5,26 @@ import type { PlainChange } from "./store.js";
 import type { HttpRequest } from "./transport.js";
 
 /** From this number of bytes or characters, a value counts as large. */
-const LENGTH_MIN = 16 << 10;
+export const LENGTH_MIN = 16 << 10;
 
 /** The most characters of a key in a path, each of which can take nine bytes there. */
 const KEY_LENGTH_MAX = 512;
 
+/** An empty part of a path, `.` or `..`. A proxy could remove it, and so reach another key or application. */
+const UNSTABLE_PART = /(?:^|[/\\])\.{0,2}(?:[/\\]|$)/;
+
+export const BYTES_TYPE = "application/octet-stream";
+
+/** Returns the path of a key in the API, unless the key does not suit one. */
+export function pathOf(key: string): string | undefined {
+  if (key.length > KEY_LENGTH_MAX || UNSTABLE_PART.test(key)) return undefined;
+  return `/v1/kv/${encodeURIComponent(key)}`;
+}
+
 /** The server makes the same update of both forms, so an attempt in one form can be retried in the other. */
 export class LargeWrite {
   readonly #key: string;
+  readonly #path: string;
   readonly #value: string | Uint8Array<ArrayBuffer>;
   #json: string | undefined;
 
@@ -26,13 +38,13 @@ export class LargeWrite {
   }
 
   static #create(key: string, value: string | Uint8Array): LargeWrite | undefined {
-    // A proxy could resolve `..`, and so take the request to another application.
-    const suitsPath = key !== "" && key.length <= KEY_LENGTH_MAX && !key.includes("..");
-    return value.length >= LENGTH_MIN && suitsPath ? new LargeWrite(key, value) : undefined;
+    const path = value.length >= LENGTH_MIN && pathOf(key);
+    return path ? new LargeWrite(key, path, value) : undefined;
   }
 
-  private constructor(key: string, value: string | Uint8Array) {
+  private constructor(key: string, path: string, value: string | Uint8Array) {
     this.#key = key;
+    this.#path = path;
     // The caller may change its bytes before they are sent, or before a retry.
     this.#value = typeof value === "string" ? value : new Uint8Array(value);
   }
@@ -46,8 +58,12 @@ export class LargeWrite {
   }
 
   rawRequest(headers: Record<string, string>): HttpRequest {
-    const type = typeof this.#value === "string" ? "text/plain" : "application/octet-stream";
-    const path = `/v1/kv/${encodeURIComponent(this.#key)}`;
-    return { method: "PUT", path, headers: { ...headers, "Content-Type": type }, body: this.#value };
+    const type = typeof this.#value === "string" ? "text/plain" : BYTES_TYPE;
+    return {
+      method: "PUT",
+      path: this.#path,
+      headers: { ...headers, "Content-Type": type },
+      body: this.#value,
+    };
   }
 }

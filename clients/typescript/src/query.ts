@@ -1,10 +1,12 @@
 // Sends the requests that change nothing, and so can be retried freely.
 
-import { sessionHeaders } from "./attempt.js";
+import { type Attempt, sessionHeaders } from "./attempt.js";
 import { type CallOptions, withFailover } from "./failover.js";
 import { toJson } from "./json.js";
+import { readRaw } from "./large-read.js";
 import type { Session } from "./session.js";
-import type { ReadOptions, ReplicaState } from "./types.js";
+import { decodeGet, type GetAnswer } from "./store.js";
+import type { ReadOptions, ReplicaState, Value } from "./types.js";
 
 export interface QueryResult<Answer> {
   answer: Answer;
@@ -20,15 +22,13 @@ export function sendQuery<Answer>(
 ): Promise<QueryResult<Answer>> {
   const body = toJson(query);
 
-  return withFailover(session, { ...options, query: body }, async (attempt) => {
-    const tokens = await session.tokensFor(attempt);
-    const headers = sessionHeaders(tokens);
-    if (options.fresh) headers["Chinwag-Fresh"] = "true";
+  return withFailover(session, { ...options, query: body }, (attempt) => post(attempt, body, options.fresh));
+}
 
-    const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body });
-    const result = attempt.accept<QueryResult<Answer>>(reply, tokens);
-    if (reply.token) session.onSuccess(attempt.server);
-    return result;
+/** Returns the value of a key that was large before, which `path` can have without JSON. */
+export function getLarge(session: Session, body: string, path: string): Promise<Value | undefined> {
+  return withFailover(session, { purpose: "causal requests", query: body }, async (attempt) => {
+    return (await readRaw(attempt, path)) ?? decodeGet((await post<GetAnswer>(attempt, body)).answer);
   });
 }
 
@@ -38,4 +38,16 @@ export function askReplicas(session: Session): Promise<ReplicaState[]> {
     const reply = await attempt.get("/v1/replicas", tokens);
     return attempt.accept<{ replicas: ReplicaState[] }>(reply, tokens).replicas;
   });
+}
+
+async function post<Answer>(attempt: Attempt, body: string, fresh?: boolean): Promise<QueryResult<Answer>> {
+  const { session } = attempt;
+  const tokens = await session.tokensFor(attempt);
+  const headers = sessionHeaders(tokens);
+  if (fresh) headers["Chinwag-Fresh"] = "true";
+
+  const reply = await attempt.send({ method: "POST", path: "/v1/query", headers, body });
+  const result = attempt.accept<QueryResult<Answer>>(reply, tokens);
+  if (reply.token) session.onSuccess(attempt.server);
+  return result;
 }

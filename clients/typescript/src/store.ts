@@ -26,6 +26,9 @@ const CAUSAL_KINDS = new Set([
 /** A value in the JSON of the API. */
 export type RawValue = Omit<Value, "bytes"> & { bytes?: string };
 
+/** The answer to the query `get`. */
+export type GetAnswer = { value: RawValue | null };
+
 /** An item in the JSON of the API. */
 export type RawItem = { key: string; values: RawValue[]; version: string; ttl_ms: string | null };
 
@@ -124,6 +127,10 @@ export function decodeItem({ key, values, version, ttl_ms }: RawItem): Item {
 export function decodePart({ key, value, ttl_ms, expires_ms }: RawPart): Part {
   const [ttlMs, expiresMs] = [ttl_ms, expires_ms].map((ms) => (ms === null ? null : Number(ms)));
   return { key, value: decodeValue(value), ttlMs, expiresMs };
+}
+
+export function decodeGet({ value }: GetAnswer): Value | undefined {
+  return value === null ? undefined : decodeValue(value);
 }
 
 export function decodeValue(value: RawValue): Value {

@@ -70,7 +70,7 @@ export class NodeTransport implements Transport {
   }
 
   #exchange(connection: Connection, request: HttpRequest, scope: Scope): Promise<HttpResponse> {
-    const { method, path, body, addressHeader, isStreamed } = request;
+    const { method, path, body, addressHeader, isStreamed, isBinary } = request;
     const headers = Object.assign({}, this.#headers, request.headers);
     if (addressHeader) headers[addressHeader] = connection.addresses;
 
@@ -110,7 +110,9 @@ export class NodeTransport implements Transport {
           isOver = true;
           this.#origin.giveBack(connection);
           stream?.end();
-          response.body = (chunks.length === 1 ? chunks[0] : globalThis.Buffer.concat(chunks)).toString();
+          if (isBinary && isSuccess(response.status)) response.bytes = bytesOf(chunks);
+          else
+            response.body = (chunks.length === 1 ? chunks[0] : globalThis.Buffer.concat(chunks)).toString();
           resolve(response);
         },
         onResponseError: (_, error) => fail(error),
@@ -261,6 +263,17 @@ class TextStream implements AsyncIterable<string> {
     }
     throw this.#error;
   }
+}
+
+/** Returns an array with a buffer of its own, which a `Buffer` can share with other data. */
+function bytesOf(chunks: Buffer[]): Uint8Array {
+  const bytes = new Uint8Array(chunks.reduce((length, chunk) => length + chunk.length, 0));
+  let offset = 0;
+  for (const chunk of chunks) {
+    bytes.set(chunk, offset);
+    offset += chunk.length;
+  }
+  return bytes;
 }
 
 /** Returns an address such as `127.0.0.1:8080` or `[::1]:8080`, without a zone. */

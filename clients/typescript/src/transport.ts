@@ -23,6 +23,8 @@ export interface HttpRequest {
   addressHeader?: string;
   /** Whether a successful response has a `stream` in place of its `body`. */
   isStreamed?: boolean;
+  /** Whether a successful response has `bytes` in place of its `body`. Needs a transport with addresses. */
+  isBinary?: boolean;
 }
 
 export interface HttpResponse {
@@ -30,6 +32,7 @@ export interface HttpResponse {
   /** The names are in lower case. */
   headers: Record<string, string | undefined>;
   body: string;
+  bytes?: Uint8Array;
   stream?: AsyncIterable<string>;
 }
 
