@@ -14,11 +14,15 @@ import { promisify } from "node:util";
 import { type ChinwagError, Client, type Events } from "chinwag";
 
 const POOL_SIZE = 64;
+const SHARED_POOL_SIZE = 16;
 const LONG_MS = 600_000;
 const LIMIT = { timeout: 60_000 };
 const NO_QUORUM = JSON.stringify({ code: "no_quorum", message: "", may_take_effect: false });
 const FORBIDDEN = { status: 403, code: "forbidden", may_take_effect: false };
 const EVENT = 'data: {"kind":"started","updates":[],"answer":0,"cursor":"cursor-0"}\n\n';
+
+/** A session in a request of first tries. */
+type Asked = [tokens: string, queries: { get: string }[]];
 
 interface Refusal {
   status: number;
@@ -31,12 +35,18 @@ class FakeServer {
   url = "";
   connections = 0;
   pings = 0;
-  queries = 0;
   isSilent = false;
   hasQuorum = true;
   stopsAfterResponse = false;
   /** Returns the error with which the server answers an update, if it does. */
   refuse: (body: string) => Refusal | undefined = () => undefined;
+  /** Answers the first tries of one request. By default, the server lacks their path. */
+  onFirstTries: (sessions: Asked[], response: ServerResponse) => unknown = (_, response) =>
+    response.writeHead(404).end();
+  /** The sessions in each request of first tries. */
+  readonly firstTries: Asked[][] = [];
+  /** The tokens of each ordinary query. */
+  readonly tokens: unknown[] = [];
   readonly updates: string[] = [];
   /** The head of each update. */
   readonly heads: Pick<IncomingMessage, "method" | "url" | "headers">[] = [];
@@ -50,7 +60,9 @@ class FakeServer {
     const fake = new FakeServer();
     const server = createServer(async (request, response) => {
       const body = await text(request);
-      if (request.url === "/v1/query") fake.queries++;
+      if (request.method === "HEAD") fake.pings++;
+      if (request.url === "/v1/query") fake.tokens.push(request.headers["chinwag-session"]);
+      if (request.url === "/v1/queries") fake.firstTries.push(JSON.parse(body));
       if (fake.stopsAfterResponse) {
         server.close();
         response.setHeader("Connection", "close");
@@ -66,6 +78,10 @@ class FakeServer {
     return fake;
   }
 
+  get queries(): number {
+    return this.tokens.length;
+  }
+
   async until(isTrue: () => boolean): Promise<void> {
     while (!isTrue()) await once(this.#events, "request");
   }
@@ -76,7 +92,6 @@ class FakeServer {
   }
 
   #respond({ method, url = "", headers }: IncomingMessage, body: string, response: ServerResponse): void {
-    if (method === "HEAD") this.pings++;
     const isUpdate = url === "/v1/update" || method === "PUT";
     if (isUpdate) this.updates.push(body);
     if (isUpdate) this.heads.push({ method, url, headers });
@@ -90,6 +105,7 @@ class FakeServer {
         .end(JSON.stringify({ message: "", ...refusal }));
     const refusal = isUpdate && this.refuse(body);
     if (url.startsWith("/v1/watch")) this.watches.push(response);
+    else if (url === "/v1/queries") this.onFirstTries(JSON.parse(body), response);
     else if (refusal) refuse(refusal);
     else if (url === "/v1/update" && !this.hasQuorum) response.writeHead(503).end(NO_QUORUM);
     else if (body.includes("slow") && this.#isHolding) this.held.push(answer);
@@ -345,6 +361,263 @@ test("a write without JSON is retried as the same update", LIMIT, async (context
   );
   assert.deepEqual([formsAt(server), retry], [["checked PUT", "POST"], first]);
   assert.deepEqual(JSON.parse(server.updates.at(-1) ?? ""), { put: { key: "key", value: LARGE } });
+});
+
+/** Answers each `get` with its key, except for the token `blocked` and the key `hard`. */
+function answerAtOnce(sessions: Asked[], response: ServerResponse): void {
+  const answerOf = ({ get }: { get: string }) => (get === "hard" ? null : { value: { text: get } });
+  const parts = sessions.map(([tokens, queries]) =>
+    tokens === "blocked" ? null : [`after ${tokens}`, "0", queries.map(answerOf)],
+  );
+  response.end(JSON.stringify(parts));
+}
+
+/** Returns the text of each key if a first try has found it, and otherwise `ordinary`. */
+function getAll(client: Client, ...keys: string[]): Promise<string[]> {
+  return Promise.all(keys.map(async (key) => (await client.get(key))?.text ?? "ordinary"));
+}
+
+/**
+ * Lets the client's clock and timers advance only through the returned function, because a busy machine would
+ * make a first try give up.
+ */
+function controlTime({ mock }: TestContext): (ms: number) => void {
+  const timers = new Set<{ at: number; fire: () => void }>();
+  let timeMs = 1000 * process.uptime();
+  mock.method(process, "uptime", () => timeMs / 1000);
+  mock.method(performance, "now", () => timeMs);
+  const { setTimeout: start, clearTimeout: clear } = globalThis;
+  mock.method(globalThis, "clearTimeout", (timer: never) => timers.delete(timer) || clear(timer));
+  mock.method(globalThis, "setTimeout", (fire: (parser?: unknown) => void, ms: number, parser?: unknown) => {
+    // The timers of undici, which alone passes an argument, stay real. So do those that are due.
+    if (parser || ms === 0) return start(fire, ms, parser);
+
+    // The client adds a real timer to one that lacks `_idleTimeout`.
+    const timer = { at: timeMs + ms, fire, _idleTimeout: ms };
+    timers.add(timer);
+    return timer;
+  });
+
+  return (ms) => {
+    timeMs += ms;
+    for (const timer of [...timers]) {
+      if (timer.at <= timeMs && timers.delete(timer)) timer.fire();
+    }
+  };
+}
+
+/** Starts servers that have first tries, and returns them with a client whose session has a token. */
+async function startSharing(context: TestContext, timeoutMs = LONG_MS) {
+  const [server, second] = [await FakeServer.start(context), await FakeServer.start(context)];
+  server.onFirstTries = answerAtOnce;
+  second.resume();
+  const pass = controlTime(context);
+  return {
+    server,
+    second,
+    pass,
+    client: new Client([server.url, second.url], { session: "own", timeoutMs }),
+  };
+}
+
+test("sessions share a request, but no token and no delay", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+  const [other, blocked] = [client.withSession("other"), client.withSession("blocked")];
+
+  const waiting = getAll(blocked, "slow");
+  const texts = await Promise.all([getAll(client, "a", "hard", "b"), getAll(other, "c")]);
+  server.resume();
+
+  assert.deepEqual([texts, await waiting], [[["a", "ordinary", "b"], ["c"]], ["ordinary"]]);
+  assert.deepEqual([server.firstTries.length, other.session], [1, "after other"]);
+  assert.deepEqual(server.tokens.sort(), ["after own", "blocked"]);
+});
+
+test("some queries get no first try", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+
+  await client.get("alone");
+  await Promise.all([
+    getAll(client, "x".repeat(20_000), "y".repeat(20_000)),
+    getAll(client.withSession(""), "without", "a token"),
+    getAll(client.withSession("x".repeat(12_000)), "long", "token"),
+    getAll(client.withSession("own", { timeoutMs: 1_000 }), "little", "time"),
+    times(2, () => client.get("key", { fresh: true })),
+    times(2, () => client.query({ backward: { keys: { prefix: "" } } })),
+  ]);
+
+  assert.deepEqual(server.firstTries, []);
+});
+
+test("a large burst takes few requests, even without usable tokens", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+  const keys = Array.from({ length: 600 }, (_, number) => String(number));
+
+  for (const token of ["own", "", keys.slice(0, 40).join()]) {
+    assert.deepEqual(await getAll(client.withSession(token), ...keys), keys);
+  }
+
+  assert.deepEqual([server.firstTries.length, server.queries], [3 * 3, 2]);
+});
+
+/** A request of first tries has room for two such keys. */
+const LONG_KEY = "x".repeat(4_000);
+
+test("a large burst stays shared while its server answers slowly", LIMIT, async (context) => {
+  const { server, client, pass } = await startSharing(context);
+  const held: Parameters<typeof answerAtOnce>[] = [];
+  server.onFirstTries = (...request) => held.push(request);
+  const keys = Array(3 * 2 * SHARED_POOL_SIZE).fill(LONG_KEY);
+
+  const texts = getAll(client, ...keys);
+  for (let round = 0; round < 3; round++) {
+    await server.until(() => held.length === SHARED_POOL_SIZE);
+    pass(300);
+    for (const request of held.splice(0)) answerAtOnce(...request);
+  }
+
+  assert.deepEqual([(await texts).length, server.queries], [keys.length, 0]);
+});
+
+test("a large burst waits only once for a silent server", LIMIT, async (context) => {
+  const { server, client, pass } = await startSharing(context);
+  server.onFirstTries = () => {};
+  const texts = getAll(client, ...Array(40).fill(LONG_KEY));
+  await server.until(() => server.firstTries.length === SHARED_POOL_SIZE);
+
+  pass(401);
+
+  assert.deepEqual([await texts, server.firstTries.length], [Array(40).fill("ordinary"), SHARED_POOL_SIZE]);
+});
+
+test("a large burst reports why it has got no token", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url, { timeoutMs: LONG_MS });
+  server.isSilent = true;
+  const pass = controlTime(context);
+
+  const outcomes = outcomesOf(...Array.from({ length: 300 }, () => client.get("key")));
+  await server.until(() => server.queries > 0);
+  pass(LONG_MS + 1);
+
+  assert.deepEqual([new Set(await outcomes), server.queries], [new Set(["timeout"]), 1]);
+});
+
+test("a first try has the tokens from the end of its turn", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+  let early: Promise<unknown> | undefined;
+  const { parse } = JSON;
+  // The first query begins just before the client adopts the token of the write.
+  context.mock.method(JSON, "parse", (text: string) => {
+    if (server.updates.length) early ??= client.get("early");
+    return parse(text);
+  });
+
+  await client.put("key", "value");
+  await Promise.all([early, client.get("key")]);
+
+  assert.deepEqual(server.firstTries, [[["token", [{ get: "early" }, { get: "key" }]]]]);
+});
+
+/** Express would otherwise not notice that its machine has slept. */
+test("first tries correct the members' time", LIMIT, async (context) => {
+  const { client } = await startSharing(context);
+  const onToken = context.mock.method(
+    Reflect.get(client, "clock") as { onToken(token: string): void },
+    "onToken",
+  );
+
+  await getAll(client, "a", "b");
+
+  assert.equal(onToken.mock.calls[0]?.arguments[0], "after own");
+});
+
+test("a server without first tries is not asked again for long", LIMIT, async (context) => {
+  for (const [status, pauseMs] of [
+    [404, 600_000],
+    [200, 600_000],
+    [503, 1_000],
+  ]) {
+    await context.test(`status ${status}`, async (context) => {
+      const { server, client, pass } = await startSharing(context);
+      server.onFirstTries = (_, response) => response.writeHead(status).end("<html>");
+
+      const texts = await getAll(client, "a", "b");
+      server.onFirstTries = answerAtOnce;
+      for (const ms of [pauseMs - 1, 2]) {
+        pass(ms);
+        texts.push(...(await getAll(client, "a", "b")));
+      }
+
+      assert.deepEqual(texts, ["ordinary", "ordinary", "ordinary", "ordinary", "a", "b"]);
+    });
+  }
+});
+
+test("a first try does not delay leaving a silent server", LIMIT, async (context) => {
+  const { server, second, client, pass } = await startSharing(context);
+  server.isSilent = true;
+
+  const texts = getAll(client, "a", "b");
+  await server.until(() => server.firstTries.length > 0);
+  pass(401);
+  await server.until(() => server.pings > 0 && server.queries >= 2);
+  pass(406);
+
+  await texts;
+  assert.ok(second.queries >= 2);
+});
+
+test("a first try does not delay leaving a lagging server", LIMIT, async (context) => {
+  const { server, client, pass } = await startSharing(context);
+  server.onFirstTries = (sessions, response) => {
+    pass(300);
+    answerAtOnce(sessions, response);
+  };
+
+  const texts = getAll(client.withSession("blocked"), "slow", "slow");
+  await server.until(() => server.held.length === 2);
+  pass(106);
+
+  // The third query is the check for lag. A response without answers is no sign of life, so a ping is due too.
+  await server.until(() => server.queries === 3 && server.pings > 0);
+  server.resume();
+  await texts;
+});
+
+test("a first try counts towards its server's share of the timeout", LIMIT, async (context) => {
+  const { server, second, client, pass } = await startSharing(context, 4_000);
+  server.onFirstTries = () => pass(401);
+
+  const texts = getAll(client, "slow", "slow");
+  await server.until(() => server.held.length === 2 && server.pings > 0);
+  pass(1_600);
+
+  await texts;
+  assert.ok(second.queries >= 2);
+});
+
+test("a session takes no first answer from a server that it has left", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+  const asked = new Promise<Parameters<typeof answerAtOnce>>((resolve) => {
+    server.onFirstTries = (...request) => resolve(request);
+  });
+  const texts = getAll(client, "a", "b");
+  const request = await asked;
+  server.hasQuorum = false;
+  await client.put("key", "value");
+
+  answerAtOnce(...request);
+
+  assert.deepEqual([await texts, client.session], [["ordinary", "ordinary"], "token"]);
+});
+
+test("a session takes no first answer from another timeline", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+  const restored = `cw10${"00".repeat(32)}0701`;
+  server.onFirstTries = (_, response) => response.end(JSON.stringify([[restored, "0", [{}, {}]]]));
+
+  assert.deepEqual([await getAll(client, "a", "b"), client.session], [["ordinary", "ordinary"], "token"]);
 });
 
 /**
@@ -704,7 +977,9 @@ test("a clock that is faked before the import stops no call", LIMIT, async (cont
     mock.timers.enable();
     mock.method(performance, "now", () => 0);
     const { Client } = await import("chinwag");
-    await new Client("${server.url}").put("key", "value");
+    const client = new Client("${server.url}");
+    await client.put("key", "value");
+    await Promise.all([client.get("a"), client.get("b")]);
     const hurried = new Client("${server.url}", { timeoutMs: 200 });
     await hurried.get("slow").catch(({ name }) => console.log(name));`;
 

@@ -24,6 +24,9 @@ const sent: Record<string, object>[] = [];
 subscribe("undici:request:create", (message) => {
   const { path, body } = (message as { request: { path: string; body: unknown } }).request;
   if (path === "/v1/query") sent.push(JSON.parse(String(body)));
+  if (path !== "/v1/queries") return;
+
+  for (const [, queries] of JSON.parse(String(body))) sent.push(...queries);
 });
 
 async function all<T>(values: AsyncIterable<T>): Promise<T[]> {

@@ -189,6 +189,32 @@ await Promise.all([
 ]);
 assert.deepEqual(await Array.fromAsync(client.keys("js/many/")), ["js/many/valid"]);
 
+// Concurrent queries of several sessions share a request. A forged or invalid one fails no other.
+let ordinaryQueries = 0;
+subscribe("undici:request:create", (message) => {
+  if ((message as { request: SentRequest }).request.path === "/v1/query") ordinaryQueries++;
+});
+const forged = client.session.replace(/^(cw..)(.)/, (_, start, digit) => start + (digit === "0" ? "1" : "0"));
+let context = "";
+// On a busy machine, a first try can give up.
+for (let round = 0; ordinaryQueries !== 2; round++) {
+  await Promise.all(numbers.map((n) => client.put(`js/shared/${n}`, `${round}.${n}`)));
+  ordinaryQueries = 0;
+  const [values, entry] = await Promise.all([
+    Promise.all(numbers.map((n) => client.withSession(client.session).get(`js/shared/${n}`))),
+    client.lookup("js/shared/0"),
+    assert.rejects(client.withSession(forged).get("js/shared/0"), { code: "session_lost" }),
+    assert.rejects(client.query({ unknown: 1 }), { code: "invalid_request" }),
+  ]);
+  assert.deepEqual(
+    values,
+    numbers.map((n) => ({ text: `${round}.${n}` })),
+  );
+  context = entry.context;
+}
+await client.delete("js/shared/0", { context });
+assert.equal(await client.get("js/shared/0"), undefined);
+
 // An error of the work frees the lock, and aborts its signal. A false condition is not the loss of the lock.
 const long = { ttlMs: 3_600_000 };
 let signal: AbortSignal | undefined;

@@ -14,6 +14,8 @@ export interface Reply {
 }
 interface Limits {
     timeoutMs: number;
+    /** The part of the timeout that has already passed. */
+    waitedMs?: number;
     /** The start of the whole call. The default is now. */
     began?: number;
     /** The deadline of the whole call. If there is one, a busy server can get more time, but never beyond it. */
@@ -28,6 +30,8 @@ export declare class Attempt {
     readonly scope: Scope;
     /** The deadline of the whole call. */
     readonly deadline: number;
+    /** The time for which the call had waited for this server before the attempt began. */
+    readonly waitedMs: number;
     /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
     mayTakeEffect: boolean;
     /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */

@@ -16,6 +16,8 @@ export class Attempt {
     scope;
     /** The deadline of the whole call. */
     deadline;
+    /** The time for which the call had waited for this server before the attempt began. */
+    waitedMs;
     /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
     mayTakeEffect = false;
     /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
@@ -27,14 +29,15 @@ export class Attempt {
     /** The pool in whose queue this attempt has spent some of its time. */
     #fullPool;
     constructor(session, server, limits) {
-        const { timeoutMs, began = now(), deadline = Infinity, signal } = limits;
+        const { timeoutMs, waitedMs = 0, began = now(), deadline = Infinity, signal } = limits;
         this.session = session;
         this.server = server;
         this.scope = new Scope(signal);
         this.#timeoutMs = timeoutMs;
         this.#began = began;
         this.deadline = deadline;
-        this.restartTimeout();
+        this.waitedMs = waitedMs;
+        this.restartTimeout(timeoutMs - waitedMs);
         this.scope.onClose(session.onLoss(this.scope.close));
     }
     /** Reserves a connection for the whole attempt, so that no token grows old in the queue. */

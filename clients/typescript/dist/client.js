@@ -6,7 +6,7 @@ import { toJson } from "./json.js";
 import { Lease } from "./lock.js";
 import { changesOfPage, checkPageOptions, PageReader, pageOfElements, pageOfEntries, pageOfItems, pageOfKeys, pageOfParts, toQuery, } from "./pages.js";
 import { hasCode, nullIfDeclined } from "./problems.js";
-import { askReplicas, getLarge, sendQuery } from "./query.js";
+import { askReplicas, getLarge, sendQuery, shareQuery } from "./query.js";
 import { Session } from "./session.js";
 import { blobOf, conditionsOf, decodeGet, decodeItem, decodeValue, putOf, withExpiry, } from "./store.js";
 import { closable, follow } from "./subscription.js";
@@ -346,8 +346,10 @@ export class Client {
     }
     #ask(query, options = {}) {
         const { fresh } = checkOptions(options, "fresh");
-        const purpose = fresh ? "ordered requests" : "causal requests";
-        return sendQuery(this.#session, query, { purpose, fresh });
+        const body = toJson(query);
+        if (fresh)
+            return sendQuery(this.#session, body, { purpose: "ordered requests", fresh });
+        return shareQuery(this.#session, body);
     }
     #pages(kind, selection, { fresh = false, ...bounds }, decode) {
         const ask = async (query) => decode(await this.#ask(query, { fresh }));

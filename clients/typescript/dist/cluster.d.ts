@@ -1,3 +1,4 @@
+import { FirstTries } from "./first-tries.js";
 import { IdempotencyKeys } from "./idempotency.js";
 import { LargeKeys } from "./large-read.js";
 import { MembersClock } from "./members-clock.js";
@@ -21,6 +22,7 @@ export declare class Cluster {
     get isDown(): boolean;
     /** Returns the server at which a new session begins. */
     firstResponsive(): Server;
+    firstTriesAt(server: Server): FirstTries;
     after(server: Server): Server;
     /** Returns the server itself, unless it is slow and has an alternative. */
     insteadOf(server: Server): Server;
@@ -32,8 +34,9 @@ export declare class Cluster {
      * Closes the scope if the server goes silent while another one answers, so that the call fails over. If
      * none answers, the cause can be the client's own machine or network, and a failover would gain nothing.
      * Returns a function that stops the monitoring early.
+     * @param waitedMs The time for which the call has already waited for this server.
      */
-    closeOnSilence(server: Server, stallTimeoutMs: number, scope: Scope): () => void;
+    closeOnSilence(server: Server, stallTimeoutMs: number, scope: Scope, waitedMs?: number): () => void;
     /**
      * Closes the scope if the server lags while another one answers, so that the call fails over.
      * @param probeOf Returns the probe for the call's session, if there is one.

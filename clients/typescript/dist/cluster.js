@@ -1,4 +1,5 @@
 // The state that all sessions of a client share: its servers, their health, and the idempotency keys.
+import { FirstTries } from "./first-tries.js";
 import { IdempotencyKeys } from "./idempotency.js";
 import { LargeKeys } from "./large-read.js";
 import { MembersClock } from "./members-clock.js";
@@ -17,6 +18,7 @@ export class Cluster {
     keys = new IdempotencyKeys();
     /** The number of requests and watches in progress. */
     activeCalls = 0;
+    #firstTries;
     constructor(urls, secret, serviceVersion) {
         // The caller states the service version. If we took it from a server, an upgrade could silently change
         // the meaning of this program's requests.
@@ -26,6 +28,7 @@ export class Cluster {
         this.servers = [...new Set(urls)].map((url) => new Server(url, headers, () => this.activeCalls > 0));
         this.isStore = serviceVersion === undefined;
         this.timelines = new Timelines(this.servers);
+        this.#firstTries = this.servers.map((server) => new FirstTries(this, server));
     }
     /** The server to which sessions return. */
     get preferred() {
@@ -38,6 +41,9 @@ export class Cluster {
     firstResponsive() {
         const responsive = this.servers.filter((server) => !server.isSilent);
         return responsive.find((server) => !server.isLagging) ?? responsive.at(0) ?? this.preferred;
+    }
+    firstTriesAt(server) {
+        return this.#firstTries[this.servers.indexOf(server)];
     }
     after(server) {
         return this.servers[(this.servers.indexOf(server) + 1) % this.servers.length];
@@ -74,11 +80,12 @@ export class Cluster {
      * Closes the scope if the server goes silent while another one answers, so that the call fails over. If
      * none answers, the cause can be the client's own machine or network, and a failover would gain nothing.
      * Returns a function that stops the monitoring early.
+     * @param waitedMs The time for which the call has already waited for this server.
      */
-    closeOnSilence(server, stallTimeoutMs, scope) {
+    closeOnSilence(server, stallTimeoutMs, scope, waitedMs = 0) {
         if (this.servers.length === 1)
             return () => { };
-        let since = now();
+        let since = now() - waitedMs;
         let isStopped = false;
         let timer;
         const pingIfQuiet = () => {

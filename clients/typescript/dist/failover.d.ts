@@ -22,6 +22,8 @@ export interface CallOptions {
     keepsSession?: boolean;
     /** The query that the call sends, with which it can also check whether its server lags. */
     query?: string;
+    /** The server for whose first try the call has waited since `began`. That counts towards its first attempt. */
+    firstTryAt?: Server;
 }
 type Request<T> = (attempt: Attempt) => Promise<T>;
 export declare function withFailover<T>(session: Session, options: CallOptions, request: Request<T>): Promise<T>;

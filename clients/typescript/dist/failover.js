@@ -117,8 +117,11 @@ class Call {
         throw this.#finalError(this.#failures.mostInformative ?? NOT_SENT);
     }
     #beginAttempt(server) {
+        const isAfterFirstTry = server === this.#options.firstTryAt && !this.#failures.mostInformative;
         const limits = {
             timeoutMs: this.#shareMs,
+            // A first try takes at most half of the share. Any further time has passed in another call.
+            waitedMs: isAfterFirstTry ? Math.min(now() - this.#began, this.#shareMs / 2) : 0,
             began: this.#began,
             deadline: this.#deadline,
             signal: this.#options.signal,
@@ -197,11 +200,11 @@ class Call {
 }
 /** Runs a request at one server, and retries it at once after errors that say nothing about this server. */
 async function runAttempt(attempt, { purpose, query }, stallTimeoutMs, request) {
-    const { session, server, scope } = attempt;
+    const { session, server, scope, waitedMs } = attempt;
     try {
         await attempt.reserveConnection(purpose);
-        session.cluster.closeOnSilence(server, stallTimeoutMs, scope);
-        session.cluster.closeOnLag(server, stallTimeoutMs, scope, () => session.probe(query));
+        session.cluster.closeOnSilence(server, stallTimeoutMs, scope, waitedMs);
+        session.cluster.closeOnLag(server, stallTimeoutMs - waitedMs, scope, () => session.probe(query));
         for (let tries = 1;; tries++) {
             try {
                 return await request(attempt);

@@ -315,7 +315,7 @@ export class Lease {
         return sendUpdate(this.#session.latest(), body, { purpose, timeoutMs, server, keepsSession: true });
     }
     async #queue(options) {
-        const query = { lookup: this.#key };
+        const query = toJson({ lookup: this.#key });
         const { answer } = await sendQuery(this.#session, query, options);
         return answer.values;
     }

@@ -6,6 +6,8 @@ import { type Scope } from "./time.js";
 declare const CONNECTIONS_MAX: {
     /** Requests that one replica can answer alone. */
     "causal requests": number;
+    /** Requests that many queries share. A queue of ordinary calls must not turn these into further ones. */
+    "first tries": number;
     /** Requests that wait for other replicas. */
     "ordered requests": number;
     /** Requests that take or keep a place in the queue of a lock. */

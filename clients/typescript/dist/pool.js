@@ -7,6 +7,8 @@ import { now } from "./time.js";
 const CONNECTIONS_MAX = {
     /** Requests that one replica can answer alone. */
     "causal requests": 64,
+    /** Requests that many queries share. A queue of ordinary calls must not turn these into further ones. */
+    "first tries": 16,
     /** Requests that wait for other replicas. */
     "ordered requests": 64,
     /** Requests that take or keep a place in the queue of a lock. */

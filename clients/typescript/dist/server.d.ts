@@ -58,6 +58,13 @@ export declare class Server {
     /** Ends the attempts that wait for a connection, so that their calls go to the next server. */
     clearQueues(): void;
     send(request: HttpRequest, scope: Scope): Promise<HttpResponse>;
+    /**
+     * Sends a request of first tries. Its response is a sign of life only if it has answers, because a server can
+     * leave every query to an ordinary call that then hangs.
+     */
+    sendFirstTries(body: string, scope: Scope): Promise<HttpResponse>;
+    /** Notes that first tries have got answers with this token. */
+    onFirstAnswers(response: HttpResponse, sentAt: number, token: string): void;
     onCompletion(sentAt: number): void;
     onFailure(): void;
     /** Stops using this server as an alternative, so that avoiding a slow one does not cost each call. */

@@ -3,6 +3,8 @@ import type { Cluster } from "./cluster.js";
 import { type ChinwagError } from "./errors.js";
 import type { Failures } from "./failures.js";
 import { type Probe, type Server } from "./server.js";
+/** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
+export declare const TOKENS_MAX = 32;
 interface Settings {
     timeoutMs: number;
     /** Makes the session a named one, which never ends. */

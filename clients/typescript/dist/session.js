@@ -10,7 +10,7 @@ import { errorOf, hasCode } from "./problems.js";
 import { EMPTY_READ } from "./server.js";
 import { now, sleep } from "./time.js";
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
-const TOKENS_MAX = 32;
+export const TOKENS_MAX = 32;
 /** The timeout of a probe of the preferred server, and the shortest pause between two probes. */
 const PROBE_MS = 1_000;
 /** The pause between two probes doubles up to this time, if the preferred server hangs again and again. */

@@ -21,16 +21,30 @@ export class Timelines {
     /** Decides whether a session with the tokens `seen` may use a server that has answered with `token`. */
     async mayUse(server, token, seen, timeoutMs) {
         const found = token ? parseTimeline(token) : await askTimeline(server, timeoutMs);
-        if (this.#isCurrent(found))
-            this.#missedSince = Infinity;
-        const own = seen.size ? [...seen].map(parseTimeline) : [this.#current ?? found];
-        if (own.includes(found)) {
-            this.#current ??= found;
+        const own = this.#ownOf(seen, found);
+        if (this.#onFound(found, own))
             return true;
-        }
         const otherServers = this.#servers.filter((other) => other !== server);
         const others = await Promise.all(otherServers.map((other) => askTimeline(other, timeoutMs / 3)));
         return this.#maySwitch(own, found, others);
+    }
+    /** Tells whether a server's token has the timeline of a session, so that `mayUse` need not ask anybody. */
+    isOwn(token, seen) {
+        const found = parseTimeline(token);
+        return this.#onFound(found, this.#ownOf(seen, found));
+    }
+    /** Returns the timelines of a session. A new one takes any, until the client knows the current one. */
+    #ownOf(seen, found) {
+        return seen.size ? [...seen].map(parseTimeline) : [this.#current ?? found];
+    }
+    /** Notes that a server has this timeline, and returns whether it is one of a session's `own`. */
+    #onFound(found, own) {
+        if (this.#isCurrent(found))
+            this.#missedSince = Infinity;
+        if (!own.includes(found))
+            return false;
+        this.#current ??= found;
+        return true;
     }
     /** Decides whether a session may leave its `own` timelines, given those of the other servers. */
     #maySwitch(own, found, others) {

@@ -32,6 +32,8 @@ export interface Reply {
 
 interface Limits {
   timeoutMs: number;
+  /** The part of the timeout that has already passed. */
+  waitedMs?: number;
   /** The start of the whole call. The default is now. */
   began?: number;
   /** The deadline of the whole call. If there is one, a busy server can get more time, but never beyond it. */
@@ -46,6 +48,8 @@ export class Attempt {
   readonly scope: Scope;
   /** The deadline of the whole call. */
   readonly deadline: number;
+  /** The time for which the call had waited for this server before the attempt began. */
+  readonly waitedMs: number;
   /** Whether the update of this attempt, or of an earlier one of the same call, can be in effect. */
   mayTakeEffect = false;
   /** Whether the last request has failed on a connection that may have ended unnoticed while it was idle. */
@@ -59,7 +63,7 @@ export class Attempt {
   #fullPool: Pool | undefined;
 
   constructor(session: Session, server: Server, limits: Limits) {
-    const { timeoutMs, began = now(), deadline = Infinity, signal } = limits;
+    const { timeoutMs, waitedMs = 0, began = now(), deadline = Infinity, signal } = limits;
 
     this.session = session;
     this.server = server;
@@ -67,8 +71,9 @@ export class Attempt {
     this.#timeoutMs = timeoutMs;
     this.#began = began;
     this.deadline = deadline;
+    this.waitedMs = waitedMs;
 
-    this.restartTimeout();
+    this.restartTimeout(timeoutMs - waitedMs);
     this.scope.onClose(session.onLoss(this.scope.close));
   }
 

@@ -21,7 +21,7 @@ import {
   toQuery,
 } from "./pages.js";
 import { hasCode, nullIfDeclined } from "./problems.js";
-import { askReplicas, getLarge, type QueryResult, sendQuery } from "./query.js";
+import { askReplicas, getLarge, type QueryResult, sendQuery, shareQuery } from "./query.js";
 import { Session } from "./session.js";
 import {
   BATCH_CHANGES_MAX,
@@ -519,8 +519,9 @@ export class Client {
 
   #ask<Answer>(query: unknown, options: ReadOptions = {}): Promise<QueryResult<Answer>> {
     const { fresh } = checkOptions(options, "fresh");
-    const purpose = fresh ? "ordered requests" : "causal requests";
-    return sendQuery(this.#session, query, { purpose, fresh });
+    const body = toJson(query);
+    if (fresh) return sendQuery(this.#session, body, { purpose: "ordered requests", fresh });
+    return shareQuery(this.#session, body);
   }
 
   #pages<Answer, T>(

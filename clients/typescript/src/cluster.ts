@@ -1,5 +1,6 @@
 // The state that all sessions of a client share: its servers, their health, and the idempotency keys.
 
+import { FirstTries } from "./first-tries.js";
 import { IdempotencyKeys } from "./idempotency.js";
 import { LargeKeys } from "./large-read.js";
 import { MembersClock } from "./members-clock.js";
@@ -20,6 +21,7 @@ export class Cluster {
   readonly keys = new IdempotencyKeys();
   /** The number of requests and watches in progress. */
   activeCalls = 0;
+  readonly #firstTries: FirstTries[];
 
   constructor(urls: string[], secret: string | undefined, serviceVersion: number | undefined) {
     // The caller states the service version. If we took it from a server, an upgrade could silently change
@@ -30,6 +32,7 @@ export class Cluster {
     this.servers = [...new Set(urls)].map((url) => new Server(url, headers, () => this.activeCalls > 0));
     this.isStore = serviceVersion === undefined;
     this.timelines = new Timelines(this.servers);
+    this.#firstTries = this.servers.map((server) => new FirstTries(this, server));
   }
 
   /** The server to which sessions return. */
@@ -45,6 +48,10 @@ export class Cluster {
   firstResponsive(): Server {
     const responsive = this.servers.filter((server) => !server.isSilent);
     return responsive.find((server) => !server.isLagging) ?? responsive.at(0) ?? this.preferred;
+  }
+
+  firstTriesAt(server: Server): FirstTries {
+    return this.#firstTries[this.servers.indexOf(server)];
   }
 
   after(server: Server): Server {
@@ -83,11 +90,12 @@ export class Cluster {
    * Closes the scope if the server goes silent while another one answers, so that the call fails over. If
    * none answers, the cause can be the client's own machine or network, and a failover would gain nothing.
    * Returns a function that stops the monitoring early.
+   * @param waitedMs The time for which the call has already waited for this server.
    */
-  closeOnSilence(server: Server, stallTimeoutMs: number, scope: Scope): () => void {
+  closeOnSilence(server: Server, stallTimeoutMs: number, scope: Scope, waitedMs = 0): () => void {
     if (this.servers.length === 1) return () => {};
 
-    let since = now();
+    let since = now() - waitedMs;
     let isStopped = false;
     let timer: Timer | undefined;
 

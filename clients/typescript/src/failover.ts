@@ -49,6 +49,8 @@ export interface CallOptions {
   keepsSession?: boolean;
   /** The query that the call sends, with which it can also check whether its server lags. */
   query?: string;
+  /** The server for whose first try the call has waited since `began`. That counts towards its first attempt. */
+  firstTryAt?: Server;
 }
 
 type Request<T> = (attempt: Attempt) => Promise<T>;
@@ -159,8 +161,11 @@ class Call {
   }
 
   #beginAttempt(server: Server): Attempt {
+    const isAfterFirstTry = server === this.#options.firstTryAt && !this.#failures.mostInformative;
     const limits = {
       timeoutMs: this.#shareMs,
+      // A first try takes at most half of the share. Any further time has passed in another call.
+      waitedMs: isAfterFirstTry ? Math.min(now() - this.#began, this.#shareMs / 2) : 0,
       began: this.#began,
       deadline: this.#deadline,
       signal: this.#options.signal,
@@ -247,11 +252,11 @@ async function runAttempt<T>(
   stallTimeoutMs: number,
   request: Request<T>,
 ): Promise<T> {
-  const { session, server, scope } = attempt;
+  const { session, server, scope, waitedMs } = attempt;
   try {
     await attempt.reserveConnection(purpose);
-    session.cluster.closeOnSilence(server, stallTimeoutMs, scope);
-    session.cluster.closeOnLag(server, stallTimeoutMs, scope, () => session.probe(query));
+    session.cluster.closeOnSilence(server, stallTimeoutMs, scope, waitedMs);
+    session.cluster.closeOnLag(server, stallTimeoutMs - waitedMs, scope, () => session.probe(query));
 
     for (let tries = 1; ; tries++) {
       try {

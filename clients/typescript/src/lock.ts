@@ -348,7 +348,7 @@ export class Lease implements Lock {
   }
 
   async #queue(options: CallOptions): Promise<RawValue[]> {
-    const query = { lookup: this.#key };
+    const query = toJson({ lookup: this.#key });
     const { answer } = await sendQuery<{ values: RawValue[] }>(this.#session, query, options);
     return answer.values;
   }

@@ -2,10 +2,10 @@
 
 import { type Attempt, sessionHeaders } from "./attempt.js";
 import { type CallOptions, withFailover } from "./failover.js";
-import { toJson } from "./json.js";
 import { readRaw } from "./large-read.js";
 import type { Session } from "./session.js";
 import { decodeGet, type GetAnswer } from "./store.js";
+import { now } from "./time.js";
 import type { ReadOptions, ReplicaState, Value } from "./types.js";
 
 export interface QueryResult<Answer> {
@@ -15,13 +15,29 @@ export interface QueryResult<Answer> {
   next?: string | null;
 }
 
+/** The queries of the store whose response has `next`, for which a first try has no place. */
+const PAGE_OF_KEYS = /^\{"(?:backward":\{")?(?:entries|keys|scan)"/;
+
+/** Sends the JSON of a query that needs no quorum. It can share a request with concurrent ones. */
+export async function shareQuery<Answer>(session: Session, body: string): Promise<QueryResult<Answer>> {
+  const { cluster, server } = session;
+  const firstTries = cluster.firstTriesAt(server);
+  const purpose = "causal requests";
+  if ((cluster.isStore && PAGE_OF_KEYS.test(body)) || !firstTries.suits(session)) {
+    return await sendQuery(session, body, { purpose });
+  }
+
+  const began = now();
+  const result = (await firstTries.ask(session, body)) as QueryResult<Answer> | undefined;
+  return result ?? (await sendQuery(session, body, { purpose, began, firstTryAt: server }));
+}
+
+/** Makes the ordinary call for the JSON of a query. */
 export function sendQuery<Answer>(
   session: Session,
-  query: unknown,
+  body: string,
   options: CallOptions & ReadOptions,
 ): Promise<QueryResult<Answer>> {
-  const body = toJson(query);
-
   return withFailover(session, { ...options, query: body }, (attempt) => post(attempt, body, options.fresh));
 }
 

@@ -170,13 +170,25 @@ export class Server {
 
     // A proxy's error page is no sign of life, and neither is the error of a server whose disk hangs.
     if (response.status < 500 || "chinwag-service-version" in response.headers) {
-      this.#onResponse(sentAt);
-      this.#lastToken = response.headers["chinwag-session"] ?? this.#lastToken;
-      this.#isSlow = "chinwag-slow" in response.headers;
+      this.#onResponse(response, sentAt, response.headers["chinwag-session"]);
     } else {
       this.#onNoResponse(sentAt);
     }
     return response;
+  }
+
+  /**
+   * Sends a request of first tries. Its response is a sign of life only if it has answers, because a server can
+   * leave every query to an ordinary call that then hangs.
+   */
+  sendFirstTries(body: string, scope: Scope): Promise<HttpResponse> {
+    return this.#transport.send({ method: "POST", path: "/v1/queries", body }, scope);
+  }
+
+  /** Notes that first tries have got answers with this token. */
+  onFirstAnswers(response: HttpResponse, sentAt: number, token: string): void {
+    this.#onResponse(response, sentAt, token);
+    this.onCompletion(sentAt);
   }
 
   onCompletion(sentAt: number): void {
@@ -232,7 +244,9 @@ export class Server {
     if (this.#overdue) this.#pendingLagCheck ??= this.#checkCatchUp(this.#overdue);
   }
 
-  #onResponse(sentAt: number): void {
+  #onResponse({ headers }: HttpResponse, sentAt: number, token = this.#lastToken): void {
+    this.#lastToken = token;
+    this.#isSlow = "chinwag-slow" in headers;
     this.#heardAt = now();
     this.#fastestMs = Math.min(this.#fastestMs, this.#heardAt - sentAt);
     this.#isDown = false;

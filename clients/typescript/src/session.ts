@@ -14,7 +14,7 @@ import { EMPTY_READ, type Probe, type Server } from "./server.js";
 import { now, sleep } from "./time.js";
 
 /** The most session tokens in one request. Proxies allow about 8 KiB in a header. */
-const TOKENS_MAX = 32;
+export const TOKENS_MAX = 32;
 
 /** The timeout of a probe of the preferred server, and the shortest pause between two probes. */
 const PROBE_MS = 1_000;
