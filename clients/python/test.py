@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import io
 import os
 import pickle
 import signal
@@ -17,6 +18,7 @@ from typing import Any
 from unittest import TestCase, mock
 
 from chinwag import AsyncClient, Client, Declined, Error, LockLost, SessionLost, Unavailable
+from chinwag._responses import Reader
 from freezegun import freeze_time
 
 # A wait that never ends fails the test.
@@ -59,6 +61,37 @@ for wrong, code in [
     with raises(Error) as refused:
         wrong()
     assert (refused.exception.code, refused.exception.may_take_effect) == (code, False)
+
+
+def read_response(data: bytes, step: int, method: str = "POST") -> tuple[int, bytes, bool]:
+    """Returns the status and the body of a response that arrives in pieces, and if another can follow."""
+    source = io.BytesIO(data)
+    reader = Reader(lambda size: source.read(min(size, step)), method)
+    return reader.status, reader.read_body(), reader.allows_reuse
+
+
+# The reader takes each form of a response, however it is divided, and reports each one that is cut short.
+OK, CHUNKED = b"HTTP/1.1 200 OK\r\n", b"HTTP/1.1 200 OK\r\nTransfer-Encoding: Chunked\r\n"
+SIZED = b"CONTENT-Length:\t2 \r\n\r\nAb"
+for data, expected in [
+    (OK + SIZED, (200, b"Ab", True)),
+    (b"HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 503\r\n" + SIZED, (503, b"Ab", True)),
+    (b"HTTP/1.1 200 OK\nContent-Length: 2\n\nAb", (200, b"Ab", True)),
+    (b"HTTP/1.1 204 No Content\r\n\r\n", (204, b"", True)),
+    (b"HTTP/1.0 200 OK\r\n" + SIZED, (200, b"Ab", False)),
+    (OK + b"Connection: Close\r\n" + SIZED, (200, b"Ab", False)),
+    (CHUNKED + b"\r\n1;a=b\r\nA\r\nA\r\n\r\n23456789\r\n0\r\nA: b\r\n\r\n", (200, b"A\r\n23456789", True)),
+    (CHUNKED + b"Content-Length: 1\r\n\r\n0\r\n\r\n", (200, b"", True)),
+]:
+    for step in (1, 2, 7, 1000):
+        assert read_response(data, step) == expected, (data, step)
+        for length in range(len(data)):
+            raises(ConnectionError, read_response, data[:length], step)
+assert read_response(OK + b"X-Content-Length: 1\r\n\r\nAb", 1) == (200, b"Ab", False)
+assert read_response(OK + SIZED + b"more", 1000) == (200, b"Ab", False)
+assert read_response(OK + SIZED[:-2], 1000, "HEAD") == (200, b"", True)
+for data in [b"SSH-2.0", b"HTTP/1.1 2\r\n\r\n", OK + b"x" * 10**6 + b"\r\n\r\n", CHUNKED + b"\r\n-1\r\n"]:
+    TestCase().assertRaisesRegex(ConnectionError, "is not|too long", read_response, data, 1000)
 
 # An error crosses a process pool.
 with raises(Declined) as caught:

@@ -5,8 +5,6 @@ The sockets themselves never block. All waiting is in `select`, where gevent can
 
 import atexit
 import errno
-import http.client
-import io
 import math
 import os
 import queue
@@ -19,17 +17,20 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, TypeVar
 
 from ._clock import monotonic
 from ._process import active_gevent, process
+from ._responses import Reader
 from ._transport import IDLE_TIME, Flag, Limit, Origin, Request, Response, SharedJob, Transport
+
+T = TypeVar("T")
 
 #: Seconds after which the next address of a host is tried beside the earlier ones, as in RFC 8305.
 _NEXT_ADDRESS_DELAY = 0.25
 
-#: The limits for the head of a response.
-_HEADERS_MAX, _LINE_BYTES_MAX = 128, 1 << 16
+#: The longest body that is copied behind its head, so that both leave in one packet.
+_JOINED_BYTES_MAX = 1 << 16
 
 
 class Sockets(Transport):
@@ -92,12 +93,15 @@ class Sockets(Transport):
                 idle.popleft().close()
 
     def _take_idle(self, origin: Origin) -> "_Connection | None":
+        expired = monotonic() - IDLE_TIME
         while True:
             with self.process.mutex:
-                self._close_idle(origin, monotonic() - IDLE_TIME)
-                if not self._idle[origin]:
+                idle = self._idle[origin]
+                if idle and idle[0].idle_since < expired:
+                    self._close_idle(origin, expired)
+                if not idle:
                     return None
-                connection = self._idle[origin].pop()
+                connection = idle.pop()
 
             # Skip a connection that the server has closed. An update that failed on it would have an unknown
             # outcome.
@@ -109,27 +113,23 @@ class Sockets(Transport):
         connection.limit = limit
         try:
             is_written = connection.write_request(request)
-            reply = _Reply(connection, request.method)
-            if request.is_watch and reply.status == 200:
-                return Response(reply.status, reply.fields, stream=_Stream(connection, reply))
-
-            body = reply.read()
-            reply.close()  # Not in its finalizer, where Python would drop a Ctrl-C.
-        except BaseException as problem:
+            reader = Reader(connection.receive, request.method)
+            if request.is_watch and reader.status == 200:
+                return Response(reader.status, reader.headers, stream=_Stream(connection, reader))
+            response = Response(reader.status, reader.headers, reader.read_body())
+        except BaseException:
             # Close it even after Ctrl-C, or the next request would read the response to this one.
             connection.close()
-            if isinstance(problem, http.client.HTTPException):
-                raise ConnectionError(repr(problem)) from None
             raise
 
-        if reply.will_close or not is_written:
-            connection.close()
-        else:
+        if is_written and reader.allows_reuse:
             # The limit refers to its session, which an idle connection must not keep alive.
-            connection.limit, connection.idle_since = _NO_TIME, monotonic()
+            connection.limit, connection.idle_since = _NO_TIME, response.arrived_at
             with self.process.mutex:
                 self._idle[request.origin].append(connection)
-        return Response(reply.status, reply.fields, body)
+        else:
+            connection.close()
+        return response
 
     async def _resolve(self, origin: Origin, limit: Limit) -> list[Any]:
         async def look_up(flags: int = 0) -> list[Any]:
@@ -163,7 +163,7 @@ def sockets() -> Sockets:
 atexit.register(lambda: _sockets.close_idle())
 
 
-class _Connection(io.RawIOBase):
+class _Connection:
     """A socket whose waits obey the `limit` of the current request."""
 
     def __init__(self, connected: socket.socket, origin: Origin, limit: Limit) -> None:
@@ -184,43 +184,45 @@ class _Connection(io.RawIOBase):
 
     def write_request(self, request: Request) -> bool:
         """Writes a request, and waits for the response. Returns `False` if the server stopped reading it."""
-        headers = request.headers | request.on_connection(*self._addresses)
-        if request.body is not None:
-            headers["Content-Length"] = str(len(request.body))
+        headers, body = request.headers, request.body
+        if further := request.on_connection(*self._addresses):
+            headers = headers | further
 
         fields = "\r\n".join(map(": ".join, headers.items()))
-        head = f"{request.method} {request.target} HTTP/1.1\r\n{fields}\r\n\r\n"
+        length = "" if body is None else f"Content-Length: {len(body)}\r\n"
+        head = f"{request.method} {request.target} HTTP/1.1\r\n{fields}\r\n{length}\r\n".encode()
 
-        rest = memoryview(head.encode() + (request.body or b""))
         try:
-            while rest := rest[self._retry(self._socket.send, rest, is_write=True) :]:
-                self._wait(is_write=True)
+            if body and len(body) > _JOINED_BYTES_MAX:
+                self._write(head)
+                self._write(body)
+            else:
+                self._write(head + (body or b""))
         except (ConnectionError, ssl.SSLError):
             return False  # The server may have refused a large body early, so read its response.
 
         self._wait(is_write=False)
         return True
 
+    def receive(self, bytes_max: int) -> bytes:
+        return self._retry(self._socket.recv, bytes_max)
+
     def is_quiet(self) -> bool:
         """Returns whether there is nothing to read. A connection that the server closed is readable."""
         return not self._is_ready(is_write=False, timeout=0)
 
-    def makefile(self, mode: str) -> io.BufferedReader:
-        return _Buffer(self)
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        return self._retry(self._socket.recv_into, buffer)
-
     def close(self) -> None:
         self._socket.close()
 
-    def _retry(self, call: Any, *arguments: Any, is_write: bool = False) -> int:
+    def _write(self, data: bytes | memoryview) -> None:
+        while (sent := self._retry(self._socket.send, data, is_write=True)) < len(data):
+            data = memoryview(data)[sent:]
+            self._wait(is_write=True)
+
+    def _retry(self, call: Callable[..., T], *arguments: Any, is_write: bool = False) -> T:
         while True:
             try:
-                return call(*arguments)  # type: ignore[no-any-return]
+                return call(*arguments)
             except BlockingIOError:
                 needs_write = is_write
             except ssl.SSLWantReadError:
@@ -238,71 +240,20 @@ class _Connection(io.RawIOBase):
             readers, writers = ([], [self._socket]) if is_write else ([self._socket], [])
             return any(select.select(readers, writers, [], timeout))
 
+        # A connection cannot keep this object, because gevent binds it to the thread that has made it.
         poll = select.poll()
         poll.register(self._socket, select.POLLOUT if is_write else select.POLLIN)
         return bool(poll.poll(1000 * timeout))
 
 
-class _Buffer(io.BufferedReader):
-    def close(self) -> None:
-        """Leaves the connection open at the end of a response."""
-        self.detach()
-
-
-class _Reply(http.client.HTTPResponse):
-    """Reads the head of a response, and leaves the body to `http.client`.
-
-    The inherited `begin` passes the headers to the parser for emails, which is slow.
-    """
-
-    def __init__(self, connection: Any, method: str) -> None:
-        super().__init__(connection, method=method)
-        version = self._read_head()
-        while self.status < 200:
-            version = self._read_head()
-
-        self.chunked = self.fields.get("transfer-encoding", "").lower() == "chunked"
-        self.chunk_left = None
-        length = self.fields.get("content-length", "")
-        self.length = int(length) if length.isdecimal() and not self.chunked else None
-        if method == "HEAD" or self.status in (204, 304):
-            self.chunked, self.length = False, 0
-
-        is_last = version != "HTTP/1.1" or "close" in self.fields.get("connection", "").lower()
-        self.will_close = is_last or (self.length is None and not self.chunked)
-
-    def _read_head(self) -> str:
-        """Sets `status` and `fields`, and returns the version of HTTP."""
-        first = self.fp.readline(_LINE_BYTES_MAX).decode("latin-1")
-        version, status = first[:8], first[9:12]
-        if not version.startswith("HTTP/1.") or not status.isdecimal():
-            raise ConnectionError(f"{first[:40]!r} is not HTTP" if first else "it has closed the connection")
-        self.status = int(status)
-
-        self.fields: dict[str, str] = {}
-        for _ in range(_HEADERS_MAX):
-            line = self.fp.readline(_LINE_BYTES_MAX).decode("latin-1")
-            if line in ("\r\n", "\n"):
-                return version
-            if line[-1:] != "\n":
-                break
-
-            name, _colon, value = line.partition(":")
-            self.fields[name.lower()] = value.strip()
-        raise ConnectionError("the head of the response is incomplete or too long")
-
-
 class _Stream:
-    def __init__(self, connection: _Connection, reply: _Reply) -> None:
+    def __init__(self, connection: _Connection, reader: Reader) -> None:
         self._connection = connection
-        self._reply = reply
+        self._reader = reader
 
     async def read(self, limit: Limit) -> bytes:
         self._connection.limit = limit
-        try:
-            return self._reply.read1(1 << 16)
-        except http.client.HTTPException as problem:
-            raise ConnectionError(repr(problem)) from None
+        return self._reader.read_part()
 
     def close(self) -> None:
         self._connection.close()
