@@ -27,6 +27,9 @@ T = TypeVar("T")
 #: An event loop whose clock differs from the real one by more seconds than this has a faked clock.
 _CLOCK_SKEW_MAX = 10.0
 
+#: The longest body that aiohttp gets as `bytes`.
+_PLAIN_BYTES_MAX = 1 << 16
+
 #: The request that the current task sends.
 _sending: ContextVar[Request] = ContextVar("sending")
 
@@ -109,7 +112,12 @@ class Aiohttp(Transport):
     async def _exchange(self, request: Request) -> Response:
         tls = request.origin.tls
         url = f"{'https' if tls else 'http'}://{request.headers['Host']}{request.target}"
-        body = None if request.body is None else io.BytesIO(request.body)  # aiohttp warns of long `bytes`.
+        # aiohttp sends `bytes` together with the head, but warns of long ones.
+        body = (
+            io.BytesIO(request.body)
+            if request.body and len(request.body) > _PLAIN_BYTES_MAX
+            else request.body
+        )
 
         earlier = _sending.set(request)
         try:

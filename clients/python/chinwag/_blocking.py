@@ -3,7 +3,6 @@
 Each method runs the coroutine of the asynchronous class with the blocking transport, in the caller's thread.
 """
 
-import copy
 import os
 from collections.abc import Callable, Coroutine, Iterable
 from functools import wraps
@@ -14,6 +13,7 @@ from ._lock import AsyncLock
 from ._pages import AsyncPages
 from ._sockets import sockets
 from ._transport import Transport, finish
+from ._types import shallow_copy
 from ._writes import AsyncWrites
 
 P = ParamSpec("P")
@@ -173,7 +173,7 @@ class Client(_Writes):
 
     def with_session(self, token: str, *, timeout: float | None = None, fail_fast: bool = False) -> Self:
         """Returns a cheap client that continues the session `token`. See `AsyncClient.with_session`."""
-        other = copy.copy(self)
+        other = shallow_copy(self)
         other._inner = self._inner.with_session(token, timeout=timeout, fail_fast=fail_fast)
         return other
 

@@ -1,6 +1,5 @@
 """The public methods of a client. `_blocking` wraps them for threads, and `_requests` does the sending."""
 
-import copy
 import os
 import random
 from collections.abc import Callable, Iterable, Sequence
@@ -32,8 +31,11 @@ from ._types import (
     TooLarge,
     checked,
     decode_item,
+    decode_value,
     decode_values,
     list_of,
+    shallow_copy,
+    text_to_json,
     texts,
     to_json,
 )
@@ -110,7 +112,7 @@ class AsyncClient(AsyncWrites):
         the session has seen, a request waits until its timeout. With `fail_fast`, it fails as soon as that is
         known, with the code `dependency_unreachable`.
         """
-        other = copy.copy(self)
+        other = shallow_copy(self)
         other._last_session = self._session.sibling(checked("token", token, str), timeout)
         other._last_session.waits = not checked("fail_fast", fail_fast, bool)
         return other
@@ -145,8 +147,9 @@ class AsyncClient(AsyncWrites):
 
     async def get(self, key: str, *, fresh: bool = False) -> Any:
         """Returns the value of a key, or `None`. Of concurrent values, all replicas choose the same one."""
-        value = (await self.query({"get": checked("key", key, str)}, fresh=fresh))["value"]
-        return None if value is None else decode_values([value])[0]
+        requests = self._requests(ORDERED if checked("fresh", fresh, bool) else CALLS)
+        value = (await requests.query(b'{"get":%b}' % text_to_json("key", key), fresh))["answer"]["value"]
+        return None if value is None else decode_value(value)
 
     async def lookup(self, key: str, *, fresh: bool = False) -> Entry:
         """Returns all concurrent values of a key, with their version and a context for a later write.

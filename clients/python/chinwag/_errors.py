@@ -16,6 +16,8 @@ TRANSIENT |= {"overdue"}
 #: Error codes that persist at one server until an operator acts. Another server may succeed.
 LOCAL = {"damaged", "dependency_failed", "disk_full", "other_version"}
 
+_DECODER = json.JSONDecoder()
+
 
 class Error(Exception):
     """A request failed."""
@@ -106,7 +108,7 @@ def is_not_issued(content: bytes) -> bool:
 
 def from_json(url: str, content: bytes) -> Any:
     try:
-        return json.loads(content.decode())
+        return _DECODER.decode(content.decode())
     except ValueError as problem:
         raise incomplete(url, problem) from None
 

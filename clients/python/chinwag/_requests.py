@@ -98,9 +98,7 @@ class Requests:
         try:
             with own.mutex:
                 session.calls[call] = own
-            return await self._try_servers(
-                send, timeout, is_in_doubt, first or session.choose_server(), may_end
-            )
+            return await self._try_servers(send, timeout, is_in_doubt, first, may_end)
         finally:
             with own.mutex:
                 session.calls.pop(call, None)
@@ -110,7 +108,7 @@ class Requests:
         send: Callable[["Attempt"], Awaitable[T]],
         timeout: float,
         is_in_doubt: Callable[[], bool],
-        first: Server,
+        first: Server | None,
         may_end: bool,
     ) -> T:
         session, servers = self.session, self.session.servers
@@ -118,16 +116,21 @@ class Requests:
         began = monotonic()
         end = began + timeout
         call = Span(began, end)
-        were_down = servers.are_down
-        self._return_by = monotonic() + servers.return_time() if were_down else math.inf
 
-        server, home = first, session.current
+        home, were_down = session.current, False
+        if not first and home is servers.all[0] and servers.are_healthy():
+            first = home
+        else:
+            first = first or session.choose_server()
+            home, were_down = session.current, servers.are_down
+            servers.check_health(first)
+            if servers.before(first):
+                _probe_later(session)
+        self._return_by = began + servers.return_time() if were_down else math.inf
+
+        server = first
         failures = Failures(servers)
         rounds = 0
-
-        servers.check_health(first)
-        if servers.before(first):
-            _probe_later(session)
 
         while True:
             try:
@@ -252,8 +255,11 @@ class Requests:
             return
 
         found = parse_timeline(token) if token else await server.ask_timeline().result(self.transport)
+        if servers.is_own_timeline(found, session.seen):
+            return
+
         timeout = min(CHECK_TIME, session.timeout / len(servers.all) / 3)
-        if not await servers.may_use(server, found, session.seen, self.transport, timeout):
+        if not await servers.may_switch(server, found, session.seen, self.transport, timeout):
             remedy = "run `chinwag doctor`, and make a new client if the restore was intended"
             message = f"{server.url} serves another timeline than this session: {remedy}"
             raise Error("other_timeline", message, 503, may_take_effect)
@@ -308,6 +314,10 @@ class Attempt(Limit):
         self._stall_timeout = stall_timeout
         self._probe_query = probe_query
         self._return_by = return_by
+        #: The start of the first wait for the server. A wait for the pool says nothing about the server.
+        self._waits_since: float | None = None
+        #: The session's tokens at that time.
+        self._tokens_of_probe = requests.session.seen
         self._watchdog: Watchdog | None = None
 
     def next_wait(self) -> float:
@@ -315,14 +325,16 @@ class Attempt(Limit):
         if now >= until:
             raise Cancelled
 
-        end = min(self.end + self.server.allowance, self.deadline)
+        # The allowance matters only if this wait would otherwise be the last one.
+        end = self.end if now + self.interval < self.end else self.end + self.server.allowance
+        end = min(end, self.deadline)
         if now >= end or self._session.loss or (now >= self._return_by and servers.are_down):
             raise Expired
 
-        # The watchdog begins only now, because a wait for the pool says nothing about the server.
-        if not self._watchdog:
-            self._watchdog = Watchdog(servers, self.server, self._stall_timeout, self._probe())
-        elif self._watchdog.should_leave():
+        # Most attempts end in their first wait, and need no watchdog.
+        if self._waits_since is None:
+            self._waits_since, self._tokens_of_probe = now, self._session.seen
+        elif self._should_leave(self._waits_since):
             raise Expired
         return min(self.interval, end - now, until - now)
 
@@ -338,9 +350,12 @@ class Attempt(Limit):
         self.end = leave_at()
         return has_slot
 
-    def _probe(self) -> Probe | None:
-        tokens = ",".join(islice(self._session.seen, TOKENS_MAX))
-        return Probe(self._probe_query, tokens) if self._probe_query and tokens else None
+    def _should_leave(self, since: float) -> bool:
+        if not self._watchdog:
+            tokens = ",".join(islice(self._tokens_of_probe, TOKENS_MAX))
+            probe = Probe(self._probe_query, tokens) if self._probe_query and tokens else None
+            self._watchdog = Watchdog(self._session.servers, self.server, since, self._stall_timeout, probe)
+        return self._watchdog.should_leave()
 
     async def ask(self, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> Any:
         sent = await self.tokens()
@@ -400,13 +415,12 @@ class Attempt(Limit):
         request.headers["Chinwag-Session"] = ",".join(tokens)
         sent_at = monotonic()
         try:
-            response = await self.server.send(self._requests.transport, request, self)
+            response = await self.server.send(self._requests.transport, request, self, is_call=True)
         finally:
             self.may_be_stale = request.may_be_stale
         if response.status == 200:
-            self.server.on_completion(sent_at)
             # An attempt can take several requests, and the server has just shown that it does not hang.
-            self.end = monotonic() + self._timeout
+            self.end = response.arrived_at + self._timeout
 
         try:
             if response.token or (response.status == 410 and not is_not_issued(response.body)):
@@ -416,8 +430,8 @@ class Attempt(Limit):
                 response.stream.close()
             raise
 
-        if response.token:
-            self._session.servers.clock.on_token(response.token, sent_at, response.arrived_at, bool(tokens))
+        if response.token and (clock := self._session.servers.clock):
+            clock.on_token(response.token, sent_at, response.arrived_at, bool(tokens))
         return response
 
     def accept(self, response: Response, covered: Tokens) -> None:

@@ -134,6 +134,8 @@ class Server:
         self._pings: SharedJob[None] = SharedJob()
         self._lag_checks: SharedJob[None] = SharedJob()
         self._timelines: SharedJob[int | None] = SharedJob()
+        #: The semaphores of the transport that has used each pool last.
+        self._slots: dict[Pool, Slots] = {}
 
     @property
     def is_silent(self) -> bool:
@@ -161,16 +163,19 @@ class Server:
         """
         return max(self._busy_until - monotonic(), 0)
 
-    def on_completion(self, sent_at: float) -> None:
+    def _on_response(self, sent_at: float, is_completion: bool) -> None:
         with process().mutex:
-            self.completed_at = now = monotonic()
-            self._busy_until = max(self._busy_until, now + 2 * (now - sent_at))
-
-    def _on_response(self, sent_at: float) -> None:
-        with process().mutex:
-            self.heard_at, self.is_down = monotonic(), False
-            self.round_trip = min(self.round_trip or math.inf, self.heard_at - sent_at)
+            self.heard_at = now = monotonic()
+            self.is_down = False
             self._failing_since = self._pinged_since = self._unanswered_since = math.inf
+
+            took = now - sent_at
+            if not self.round_trip or took < self.round_trip:
+                self.round_trip = took
+            if is_completion:
+                self.completed_at = now
+                if now + 2 * took > self._busy_until:
+                    self._busy_until = now + 2 * took
 
     def _on_no_response(self, sent_at: float) -> None:
         with process().mutex:
@@ -195,13 +200,17 @@ class Server:
         self.is_alternative, self._recheck_pause = False, _RECHECK_PAUSE
 
     def slots(self, transport: Transport, pool: Pool) -> Slots:
-        return transport.slots((self._origin, pool), pool.size)
+        slots = self._slots.get(pool)
+        if not slots or slots.transport is not transport:
+            slots = self._slots[pool] = transport.slots((self._origin, pool), pool.size)
+        return slots
 
     def request(self, path: str, body: bytes | None = None, headers: dict[str, str] | None = None) -> Request:
         method = "GET" if body is None else "POST"
         return Request(method, self._origin, self._prefix + path, self._headers | (headers or {}), body)
 
-    async def send(self, transport: Transport, request: Request, limit: Limit) -> Response:
+    async def send(self, transport: Transport, request: Request, limit: Limit, *, is_call: bool) -> Response:
+        """Sends a request, and notes what its outcome says about this server. A check is no call."""
         sent_at = monotonic()
         try:
             response = await transport.send(request, limit)
@@ -211,7 +220,7 @@ class Server:
 
         # A proxy's error page is no sign of life, and neither is the error of a server whose disk hangs.
         if response.status < 500 or "chinwag-service-version" in response.headers:
-            self._on_response(sent_at)
+            self._on_response(sent_at, is_call and response.status == 200)
             self._last_token = response.token or self._last_token
             self.is_slow = "chinwag-slow" in response.headers
         else:
@@ -321,7 +330,7 @@ class Server:
         try:
             with suppress(Error):
                 if await slots.acquire(limit, lambda: limit.end):
-                    return await self.send(sockets(), request, limit)
+                    return await self.send(sockets(), request, limit, is_call=False)
             return None
         finally:
             slots.release(limit)
@@ -348,7 +357,10 @@ class Servers:
         tls = None if ca is None else _trusting(os.fspath(ca))
         self.is_store = service_version is None
         self.all = [Server(url, headers, tls) for url in dict.fromkeys(urls)]
-        self.clock = MembersClock()
+        #: The members' time, if a backend needs it. Other clients save the time for reading it.
+        self.clock: MembersClock | None = None
+        #: Whether `check_slowness` has found a slow server the last time.
+        self._had_slow = False
 
         #: The name and the last number of each series of idempotency keys that no update uses now.
         self._idle_series: list[tuple[str, int]] = []
@@ -383,6 +395,13 @@ class Servers:
     def are_down(self) -> bool:
         return all(server.is_down for server in self.all)
 
+    def are_healthy(self) -> bool:
+        """Tells whether a call at the preferred server can skip `check_slowness` and `check_health`."""
+        for server in self.all:
+            if server.is_slow or server.is_lagging:
+                return False
+        return not (self._had_slow or self.all[0].is_down)
+
     def return_time(self) -> float:
         """Returns the seconds for which a call waits for a sign of life, if all servers are down."""
         # A new connection with TLS takes up to four round trips until its first response.
@@ -390,6 +409,9 @@ class Servers:
 
     def first(self) -> Server:
         """Returns the server at which a new session begins."""
+        preferred = self.all[0]
+        if not (preferred.is_silent or preferred.is_lagging):
+            return preferred
         return min(self.all, key=lambda server: (server.is_silent, server.is_lagging))
 
     def instead_of(self, server: Server) -> Server:
@@ -403,6 +425,7 @@ class Servers:
     def check_slowness(self) -> None:
         """While a server is slow, looks for alternatives and for its recovery."""
         slow = next((server for server in self.all if server.is_slow), None)
+        self._had_slow = slow is not None
         for server in self.all:
             if slow and len(self.all) > 1:
                 server.recheck(slow)
@@ -432,23 +455,24 @@ class Servers:
         """Tells whether another server has answered just now."""
         return any(other.heard_at > monotonic() - 2 * _STALL_TIMEOUT for other in self.others(server))
 
-    async def may_use(
-        self, server: Server, found: int | None, seen: Iterable[str], transport: Transport, timeout: float
-    ) -> bool:
-        """Decides whether a session with the tokens `seen` may use a server with the timeline `found`.
-
-        The session may switch to another timeline only if no other server still serves its own.
-        """
+    def is_own_timeline(self, found: int | None, seen: Iterable[str]) -> bool:
+        """Notes that a server has the timeline `found`, and tells whether the tokens `seen` belong to it."""
         if found is not None and found == self._timeline:
             self._missed_since = math.inf
 
-        own: set[int | None] = set(map(parse_timeline, seen))
+        own = set(map(parse_timeline, seen))
         if self._timeline is None and (not own or found in own):
             self._timeline = found
-        own = own or {self._timeline}
-        if found in own:
-            return True
+        return found in own if own else found == self._timeline
 
+    async def may_switch(
+        self, server: Server, found: int | None, seen: Iterable[str], transport: Transport, timeout: float
+    ) -> bool:
+        """Decides whether a session with the tokens `seen` may use a server with another timeline, `found`.
+
+        It may do so only if no other server still serves its own.
+        """
+        own: set[int | None] = {*map(parse_timeline, seen)} or {self._timeline}
         end = monotonic() + timeout
         others: list[int | None] = []
         for question in [other.ask_timeline() for other in self.others(server)]:
@@ -479,13 +503,15 @@ class Watchdog:
     network, and a failover would gain nothing. Without a `probe`, the request tolerates lag.
     """
 
-    def __init__(self, servers: Servers, server: Server, stall_timeout: float, probe: Probe | None) -> None:
+    def __init__(
+        self, servers: Servers, server: Server, since: float, stall_timeout: float, probe: Probe | None
+    ) -> None:
         self._servers = servers
         self._server = server
         self._stall_timeout = stall_timeout
         self._probe = probe
         #: The start of the wait, and later the time of the last ping.
-        self._since = monotonic()
+        self._since = since
         self._stalls_at = self._check_at = self._since + stall_timeout
         self._pong_due_at: float | None = None
         self._pings_of_others: list[Job[None]] = []

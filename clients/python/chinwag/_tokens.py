@@ -6,6 +6,9 @@ from typing import NamedTuple
 #: The flags in the first byte of a token.
 _HAS_TIMELINE, _HAS_PERIOD, _HAS_TIME, _IS_FOR_UPDATE = 0x10, 0x20, 0x40, 0x80
 
+#: The first characters of the tokens that lack the flag for a timeline.
+_WITHOUT_TIMELINE = tuple(f"cw{digit:x}" for digit in range(16) if not digit << 4 & _HAS_TIMELINE)
+
 _VARINT = "(?:[89a-f][0-9a-f]){0,18}[0-7][0-9a-f]"
 
 #: The flags of a token, and the first four varints after its signature, as far as it has them.
@@ -20,6 +23,10 @@ class TokenTime(NamedTuple):
 
 def parse_timeline(token: str) -> int:
     """Returns the timeline of a token, or 0 if there is none."""
+    # Each response needs this, and only a restored cluster has a timeline.
+    if token.startswith(_WITHOUT_TIMELINE):
+        return 0
+
     flags, varints = _split(token)
     return _decode(varints[0]) if flags & _HAS_TIMELINE else 0
 

@@ -110,6 +110,8 @@ class Timer(Protocol):
 
 
 class Response:
+    __slots__ = ("arrived_at", "body", "headers", "status", "stream", "token")
+
     def __init__(
         self, status: int, headers: Mapping[str, str], body: bytes = b"", stream: Stream | None = None
     ) -> None:
@@ -189,7 +191,7 @@ class Slots:
     """
 
     def __init__(self, transport: Transport, size: int) -> None:
-        self._transport = transport
+        self.transport = transport
         self._mutex = transport.process.mutex
         self._size = size
         #: The time at which each owner got its slot.
@@ -220,11 +222,15 @@ class Slots:
         while (rest := end() - monotonic()) > 0:
             if waiter.turn.is_set:
                 return True
-            await self._transport.wait(waiter.turn, rest)
+            await self.transport.wait(waiter.turn, rest)
         return False
 
     def release(self, owner: object) -> None:
         with self._mutex:
+            if not self._queue:
+                self._owners.pop(owner, None)
+                return
+
             now = monotonic()
             self._queue.pop(owner, None)
             held_for = now - self._owners.pop(owner, now)

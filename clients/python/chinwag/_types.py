@@ -203,7 +203,7 @@ def decode_item(item: dict[str, Any]) -> Item:
 
 
 def decode_part(part: dict[str, Any]) -> Part:
-    [value] = decode_values([part["value"]])
+    value = decode_value(part["value"])
     return Part(part["key"], value, _from_ms(part["ttl_ms"]), _from_ms(part["expires_ms"]))
 
 
@@ -213,11 +213,12 @@ def _from_ms(ms: str | None) -> float | None:
 
 def decode_values(values: list[dict[str, Any]]) -> list[Any]:
     """Returns values as `str`, `bytes`, `int`, `set` and `dict`, and lists as pairs of place and text."""
-    return [
-        _DECODERS[kind](value) if kind in _DECODERS else value
-        for one in values
-        for kind, value in one.items()
-    ]
+    return list(map(decode_value, values))
+
+
+def decode_value(tagged: dict[str, Any]) -> Any:
+    [(kind, value)] = tagged.items()
+    return _DECODERS[kind](value) if kind in _DECODERS else value
 
 
 def copy_values(values: list[Any]) -> list[Any]:
@@ -225,8 +226,20 @@ def copy_values(values: list[Any]) -> list[Any]:
     return [value.copy() if isinstance(value, (set, dict, list)) else value for value in values]
 
 
+def shallow_copy(original: T) -> T:
+    """Copies an object that has only ordinary attributes, far more quickly than `copy.copy`."""
+    other = object.__new__(type(original))
+    vars(other).update(vars(original))
+    return other
+
+
 def to_json(data: object) -> bytes:
     return _ENCODER.encode(_encodable(data)).encode()
+
+
+def text_to_json(name: str, text: str) -> bytes:
+    """Encodes an argument that must be a text, for a tenth of the cost of a whole request in `to_json`."""
+    return _ENCODER.encode(checked(name, text, str)).encode()
 
 
 def _encodable(data: object, field: object = None) -> object:
@@ -254,7 +267,9 @@ def _encodable(data: object, field: object = None) -> object:
 
 def checked(name: str, value: T, *kinds: type) -> T:
     """Returns an argument if it has one of these types. A `bool` does not count as a number."""
-    if not isinstance(value, kinds) or (isinstance(value, bool) and bool not in kinds):
+    if type(value) in kinds:
+        return value
+    if not isinstance(value, kinds) or isinstance(value, bool):
         wanted = " or ".join(f"`{kind.__name__}`" for kind in kinds)
         raise TypeError(f"`{name}` must be {wanted}, not `{type(value).__name__}`")
     return value

@@ -31,7 +31,7 @@ from .._session import Session
 from .._transport import finish
 from .._types import Change, TooLarge, checked, decode_values, ttl_ms
 from ._entry import Entry, Record
-from ._time import members_time, write_dated
+from ._time import clock_of, members_time, write_dated
 
 T = TypeVar("T")
 
@@ -430,7 +430,9 @@ def _shared_client(*urls: str, timeout: float = 10.0, **options: Any) -> Client:
     Django creates a backend for each thread or task, but they should share the knowledge of which servers
     work.
     """
-    return Client(urls, timeout=timeout, **options)
+    client = Client(urls, timeout=timeout, **options)
+    clock_of(client)  # The first read already brings the time.
+    return client
 
 
 @functools.cache

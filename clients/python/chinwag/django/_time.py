@@ -6,9 +6,16 @@ from typing import TypeVar
 
 from .._blocking import Client
 from .._errors import Error
-from .._members_clock import TOLERANCE
+from .._members_clock import TOLERANCE, MembersClock
 
 T = TypeVar("T")
+
+
+def clock_of(client: Client) -> MembersClock:
+    """Returns the clock of a client. From the first call on, all responses of that client correct it."""
+    servers = client._inner._session.servers
+    servers.clock = clock = servers.clock or MembersClock()
+    return clock
 
 
 def members_time(client: Client) -> float:
@@ -16,13 +23,13 @@ def members_time(client: Client) -> float:
 
     Call it after a read, whose response shows whether this machine has slept. Otherwise use `write_dated`.
     """
-    session = client._inner._session
-    if session.servers.clock.is_in_doubt:
+    clock = clock_of(client)
+    if clock.is_in_doubt:
         ask_for_time(client)
 
-    if math.isnan(now := session.servers.clock.now()):
-        remedy = "let your proxy pass the header Chinwag-Session on"
-        raise Error("no_answer", f"{session.current.url} has sent no session token with a time: {remedy}")
+    if math.isnan(now := clock.now()):
+        url, remedy = client._inner._session.current.url, "let your proxy pass the header Chinwag-Session on"
+        raise Error("no_answer", f"{url} has sent no session token with a time: {remedy}")
     return now
 
 
@@ -35,7 +42,7 @@ def ask_for_time(client: Client) -> None:
 
 def write_dated(client: Client, write: Callable[[float], T]) -> T:
     """Calls `write` with the members' time, and again if its own responses show that this time was wrong."""
-    clock = client._inner._session.servers.clock
+    clock = clock_of(client)
     now = members_time(client)
     offset = clock.offset
 
