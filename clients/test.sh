@@ -274,11 +274,16 @@ test_python() {
     done
   fi
 
+  # The released commit lacks this test.
+  local sharing=$python_tests/test_sharing.py
+  [[ -f $sharing ]] || sharing=
+
   # The cache saves the time for Django's types. mypy does not protect it from a concurrent run.
   (cd python && flock "$python_packages" "$python" -m mypy --strict --cache-dir "$python_packages/mypy-cache" \
-    chinwag "$python_tests"/{test,test_queries,example}.py)
+    chinwag "$python_tests"/{test,test_queries,example}.py ${sharing:+"$sharing"})
   "$python" "$python_tests/test.py" "$url"
   "$python" "$python_tests/test_queries.py" "$url" "$tests"
+  [[ -z $sharing ]] || "$python" "$sharing" "$url"
   "$python" "$python_tests/example.py" | grep complete
   test_one_shop
 }

@@ -14,6 +14,7 @@ from ._clock import monotonic
 from ._process import process
 from ._sockets import sockets
 from ._transport import IDLE_TIME, Flag, Limit, Request, Response, Timer, Transport, finish
+from ._write_groups import WriteGroups
 
 try:
     import aiohttp
@@ -40,6 +41,7 @@ class Aiohttp(Transport):
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__()
         self._loop = loop
+        self.write_groups = WriteGroups()
         self.http = aiohttp.ClientSession(
             connector=_Connector(),
             cookie_jar=aiohttp.DummyCookieJar(),

@@ -49,12 +49,18 @@ V = TypeVar("V", bound=str | bytes)
 #: The most changes that the store takes in one batch.
 _BATCH_CHANGES_MAX = 1_000
 
+#: The changes that can share a batch. Each replaces a whole key, so none can make another one invalid.
+_GROUPED = ("put", "write", "delete")
+
 
 class AsyncClient(AsyncWrites):
     """A session: at every replica, it reads its own writes and never goes back in time.
 
     Tasks and threads can share a client, and their requests do not wait for each other. After a fork, each
     process continues the session on its own. All times are in seconds.
+
+    Small calls of `put` and `delete` without a condition or context become one batch if tasks begin them
+    together. They then have the same `Receipt`.
     """
 
     def __init__(
@@ -415,6 +421,12 @@ class AsyncClient(AsyncWrites):
         body = to_json(operation(changes, conditions, context, is_batch))
         is_plain = not conditions and context is UNSET and not has_ttl(changes)
         requests = self._requests(ORDERED if conditions else CALLS)
+
+        if not (conditions or is_batch) and context is UNSET and requests.session.servers.is_store:
+            [kind] = changes[0]
+            if kind in _GROUPED and (groups := requests.transport.write_groups):
+                is_deletion = kind == "delete"
+                return await groups.write(requests, body, may_be_checked=is_plain, is_deletion=is_deletion)
         return await Update(requests, body, may_be_checked=is_plain).apply()
 
     async def _query(self, query: Any, fresh: bool) -> Any:

@@ -11,10 +11,13 @@ from abc import ABC, abstractmethod
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Hashable, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
 
 from ._clock import monotonic
 from ._process import process
+
+if TYPE_CHECKING:
+    from ._write_groups import WriteGroups
 
 T = TypeVar("T")
 
@@ -126,6 +129,9 @@ class Response:
 
 class Transport(ABC):
     """The I/O of all threads in a process, or of all tasks in an event loop."""
+
+    #: Only an event loop can tell which calls begin together.
+    write_groups: "WriteGroups | None" = None
 
     def __init__(self) -> None:
         self.process = process()

@@ -9,6 +9,7 @@ carry the same idempotency key, tokens and token age, because these identify the
 """
 
 import math
+from collections.abc import Callable
 from typing import Any
 
 from ._clock import monotonic
@@ -30,13 +31,20 @@ class Update:
     """The state that one update keeps between its attempts."""
 
     def __init__(
-        self, requests: Requests, body: bytes, *, may_be_checked: bool = False, is_idempotent: bool = False
+        self,
+        requests: Requests,
+        body: bytes | Callable[[], bytes],
+        *,
+        may_be_checked: bool = False,
+        is_idempotent: bool = False,
     ) -> None:
+        """If `body` is a function, it is called just before each attempt that no earlier one constrains."""
         #: How often the update was sent.
         self.copies = 0
         self._requests = requests
         self._session = requests.session
-        self._body = body
+        self._source = body
+        self._body = b""
         self._may_be_checked = may_be_checked
         self._is_idempotent = is_idempotent
         self._is_in_doubt = False
@@ -112,6 +120,7 @@ class Update:
     def _begin(self, tokens: Tokens) -> None:
         """Makes the next request a new update."""
         self._number += 1
+        self._body = self._source() if callable(self._source) else self._source
         self._sent = tokens
         self._headers = {"Idempotency-Key": f"{self._series};n={self._number}"}
 

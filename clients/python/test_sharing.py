@@ -1,0 +1,203 @@
+"""Tests the requests that concurrent calls share. The first argument is the URL of a store."""
+
+import asyncio
+import json
+import logging
+import signal
+import sys
+import unittest
+import uuid
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+import aiohttp
+from aiohttp import web
+from chinwag import AsyncClient, Error, OutcomeUnknown, Receipt
+
+URL, *NAMES = sys.argv[1:]
+
+#: Takes the path and the body of a request, and can return a response in place of the store's.
+Hook = Callable[[str, bytes], Awaitable[web.Response | None]]
+
+signal.alarm(600)  # A wait that never ends fails the test.
+logging.getLogger("asyncio").setLevel(logging.ERROR)  # Its warnings only say that the machine is busy.
+
+
+async def until(is_true: Callable[[], object]) -> None:
+    while not is_true():
+        await asyncio.sleep(0.01)
+
+
+def refusal(status: int, code: str) -> web.Response:
+    return web.json_response({"code": code, "message": code, "may_take_effect": False}, status=status)
+
+
+class Proxy:
+    """Passes requests on to the store, and records them."""
+
+    def __init__(self, http: aiohttp.ClientSession) -> None:
+        self.url = ""
+        self.requests: list[tuple[str, bytes]] = []
+        self.hook: Hook | None = None
+        self._http = http
+
+    def bodies(self, path: str) -> list[Any]:
+        return [json.loads(body) for one, body in self.requests if one == path]
+
+    async def handle(self, request: web.BaseRequest) -> web.Response:
+        path, body = request.path.removeprefix("/v1/"), await request.read()
+        self.requests.append((path, body))
+        if self.hook and (response := await self.hook(path, body)) is not None:
+            return response
+
+        headers = {name: value for name, value in request.headers.items() if name != "Host"}
+        target = URL + request.raw_path
+        async with self._http.request(request.method, target, data=body or None, headers=headers) as reply:
+            return web.Response(status=reply.status, headers=reply.headers, body=await reply.read())
+
+
+class ProxyTests(unittest.IsolatedAsyncioTestCase):
+    async def asyncSetUp(self) -> None:
+        asyncio.get_running_loop().set_debug(False)
+        self.key = f"python/{uuid.uuid4().hex}/"
+        self.keys = [f"{self.key}{number}" for number in range(10)]
+        self.proxy = await self.start_proxy()
+        self.client = AsyncClient(self.proxy.url, timeout=600)
+
+        # The client learns that it has a proxy, and then sends each update only once.
+        while len(self.proxy.bodies("update")) != 2:
+            self.proxy.requests.clear()
+            await self.client.delete(self.key)
+        self.proxy.requests.clear()
+
+    async def start_proxy(self) -> Proxy:
+        http = aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar())
+        proxy = Proxy(await self.enterAsyncContext(http))
+        runner = web.ServerRunner(web.Server(proxy.handle, handler_cancellation=True), shutdown_timeout=0.1)
+        await runner.setup()
+        self.addAsyncCleanup(runner.cleanup)
+
+        await web.TCPSite(runner, "127.0.0.1", 0).start()
+        proxy.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
+        return proxy
+
+    def hold(self, held_path: str) -> asyncio.Event:
+        """Keeps the requests for a path waiting until the event is set."""
+        resume = asyncio.Event()
+
+        async def wait(path: str, _: bytes) -> None:
+            if path == held_path:
+                await resume.wait()
+
+        self.proxy.hook = wait
+        return resume
+
+    async def stored(self) -> list[str]:
+        return [key async for key in AsyncClient(URL, session=self.client.session).keys(self.key)]
+
+
+class WriteGroupTests(ProxyTests):
+    def start_puts(self) -> list[asyncio.Task[Receipt]]:
+        return [asyncio.create_task(self.client.put(key, key)) for key in self.keys]
+
+    async def test_concurrent_writes_share_a_batch(self) -> None:
+        receipts = await asyncio.gather(*self.start_puts())
+
+        changes = [{"put": {"key": key, "value": key}} for key in self.keys]
+        self.assertEqual(self.proxy.bodies("update"), [{"batch": {"conditions": [], "changes": changes}}])
+        self.assertEqual((len(set(receipts)), await self.stored()), (1, self.keys))
+
+    async def test_other_writes_stay_alone(self) -> None:
+        client, context = self.client, (await self.client.lookup(self.key)).context
+        lock = await self.enterAsyncContext(client.lock(self.key + "lock", ttl=600))
+        writes: list[Callable[[str], Awaitable[Receipt]]] = [
+            lambda key: client.add(key),
+            lambda key: client.put(key, "", if_absent=True),
+            lambda key: client.put(key, "", context=context),
+            lambda key: client.put(key, "x" * 7000),
+            lambda key: client.batch([{"delete": key}]),
+            lambda key: client.update({"delete": key}),
+            lambda key: client.with_session(client.session).delete(key),
+            lambda key: lock.delete(key),
+        ]
+
+        calls = [write(f"{self.key}{name}{index}") for name in "ab" for index, write in enumerate(writes)]
+        receipts = await asyncio.gather(*calls, client.put(self.key, "single"))
+
+        self.assertEqual(len({receipt.id for receipt in receipts}), len(receipts))
+        self.assertIn({"put": {"key": self.key, "value": "single"}}, self.proxy.bodies("update"))
+
+    async def test_batches_stay_below_the_limits(self) -> None:
+        await asyncio.gather(*(self.client.delete("-") for _ in range(1100)))
+
+        lengths = [len(update["batch"]["changes"]) for update in self.proxy.bodies("update")]
+        self.assertEqual((len(lengths), sum(lengths), max(lengths) <= 1000), (2, 1100, True))
+
+    async def test_refused_write_fails_no_other(self) -> None:
+        calls = [self.client.put(key, "", ttl=10**9 if key == self.keys[3] else 600) for key in self.keys]
+
+        results = await asyncio.gather(*calls, return_exceptions=True)
+
+        codes = [result.code if isinstance(result, Error) else "" for result in results]
+        self.assertEqual(codes, [""] * 3 + ["invalid_operation"] + [""] * 6)
+        self.assertEqual(await self.stored(), self.keys[:3] + self.keys[4:])
+
+    async def test_deletions_share_no_batch_with_other_writes(self) -> None:
+        """A full disk admits only a batch of deletions."""
+        await asyncio.gather(*self.start_puts(), self.client.delete("-"), self.client.delete("-"))
+
+        self.assertIn(
+            {"batch": {"conditions": [], "changes": [{"delete": "-"}] * 2}}, self.proxy.bodies("update")
+        )
+
+    async def test_group_in_doubt_is_not_divided(self) -> None:
+        responses = [web.Response(status=502), refusal(403, "forbidden")]
+
+        async def fail(path: str, _: bytes) -> web.Response | None:
+            return responses.pop(0) if path == "update" and responses else None
+
+        self.proxy.hook = fail
+        results = await asyncio.gather(*self.start_puts(), return_exceptions=True)
+
+        self.assertEqual([type(result) for result in results], [OutcomeUnknown] * 10)
+        first, retry = self.proxy.bodies("update")
+        self.assertEqual((retry, len(set(map(id, results)))), (first, 10))
+
+    async def test_cancelled_write_is_left_out_until_it_is_sent(self) -> None:
+        resume = self.hold("session")
+        first, second, third, *others = self.start_puts()
+
+        await asyncio.sleep(0)
+        first.cancel()
+        second.cancel()
+        await until(lambda: self.proxy.requests)
+        third.cancel()
+        resume.set()
+        await asyncio.gather(*others)
+
+        self.assertEqual(await self.stored(), self.keys[3:])
+
+    async def test_cancellation_after_sending_ends_no_other_write(self) -> None:
+        resume = self.hold("update")
+        *cancelled, last = self.start_puts()
+        await until(lambda: self.proxy.bodies("update"))
+
+        for task in cancelled:
+            task.cancel()
+        await asyncio.wait(cancelled)
+        resume.set()
+
+        self.assertIsInstance(await last, Receipt)
+
+    async def test_group_ends_with_its_last_caller(self) -> None:
+        self.hold("update")
+        puts = self.start_puts()
+        await until(lambda: self.proxy.bodies("update"))
+
+        for task in puts:
+            task.cancel()
+
+        await until(lambda: not self.client._session.calls)
+
+
+unittest.main(argv=[sys.argv[0], *NAMES])
