@@ -1,4 +1,7 @@
-"""Tests the requests that concurrent calls share. The first argument is the URL of a store."""
+"""Tests the cheaper forms of requests: those that concurrent calls share, and those for large values.
+
+The first argument is the URL of a store.
+"""
 
 import asyncio
 import json
@@ -9,10 +12,13 @@ import unittest
 import uuid
 from collections.abc import Awaitable, Callable
 from typing import Any
+from unittest import mock
 
 import aiohttp
 from aiohttp import web
-from chinwag import AsyncClient, Error, OutcomeUnknown, Receipt
+from chinwag import AsyncClient, Client, Error, OutcomeUnknown, Receipt
+from chinwag._servers import Server
+from chinwag._transport import Request
 
 URL, *NAMES = sys.argv[1:]
 
@@ -198,6 +204,116 @@ class WriteGroupTests(ProxyTests):
             task.cancel()
 
         await until(lambda: not self.client._session.calls)
+
+
+class LargeValueTests(ProxyTests):
+    TEXT, BYTES = '\ufeff"ä\n' * 5000, bytes(range(256)) * 80
+    WRITES: list[tuple[str | bytes, int | None]] = [(TEXT, None), (TEXT, 600), (BYTES, None), (BYTES, 600)]
+
+    async def direct_client(self) -> AsyncClient:
+        """Returns a client that has found out that it has no proxy."""
+        client = AsyncClient(URL, timeout=600)
+        while not client._session.current.is_direct:
+            await client.delete(self.key)
+        return client
+
+    def record_requests(self) -> Callable[[], list[str]]:
+        """Returns a function that lists the method and the path of each call, and forgets them."""
+        send = self.enterContext(mock.patch.object(Server, "send", autospec=True, side_effect=Server.send))
+
+        def take() -> list[str]:
+            requests: list[Request] = [call.args[2] for call in send.call_args_list]
+            send.reset_mock()
+            lines = [f"{one.method} {one.target.split('/')[2]}" for one in requests]
+            return [line for line in lines if line != "GET session"]
+
+        return take
+
+    async def test_large_values_travel_without_json(self) -> None:
+        client, requests = await self.direct_client(), self.record_requests()
+        key = self.key + "März 1,a=b.txt"
+
+        for value, ttl in self.WRITES:
+            await client.put(key, value, ttl=ttl)
+            self.assertEqual((await client.get(key), requests()), (value, ["PUT kv", "GET kv"]))
+
+            entry = await client.lookup(key)
+            self.assertEqual((entry.values, entry.ttl, requests()), ([value], ttl, ["POST query"]))
+
+    async def test_proxy_gets_no_request_that_it_would_repeat_or_change(self) -> None:
+        keys = [self.key + end for end in ("a/../b", "a//b", "a/", "a%2Fb", "a?b", "x" * 400, "plain")]
+
+        for key in keys:
+            await self.client.put(key, self.TEXT)
+            self.assertEqual(await self.client.get(key), self.TEXT)
+
+        raw = [request for request in self.proxy.requests if request[0].startswith("kv")]
+        self.assertEqual(raw, [(f"kv/{self.key}plain", b"")])
+
+    async def test_get_notices_that_a_value_is_no_longer_large(self) -> None:
+        client, key = await self.direct_client(), self.keys[0]
+
+        async def queue_up() -> None:
+            for holder in ("holder", "waiter"):
+                await client.update({"lock": {"key": key, "holder": holder, "ttl_ms": 600_000}})
+
+        changes: list[tuple[Callable[[], Awaitable[object]], object]] = [
+            (lambda: asyncio.sleep(0), None),
+            (lambda: client.put(key, "short"), "short"),
+            (lambda: client.add(key, 7), 7),
+            (queue_up, "holder"),
+        ]
+        for change, expected in changes:
+            await client.put(key, self.TEXT)
+            await client.delete(key)
+            await change()
+            self.assertIn(key, client._session.servers.large_keys.paths)
+
+            self.assertEqual(await client.get(key), expected)
+            self.assertEqual(client._session.servers.large_keys.paths, {})
+
+    async def test_retry_in_json_is_the_same_update(self) -> None:
+        client, send = await self.direct_client(), Server.send
+        responses: list[tuple[str, bytes]] = []
+
+        async def lose_the_raw_one(server: Server, *arguments: Any, **options: Any) -> Any:
+            request, response = arguments[1], await send(server, *arguments, **options)
+            if request.body:
+                responses.append((request.method, response.body))
+            if request.method == "PUT":
+                server.is_direct = False
+                raise Error("no_answer", "the connection has broken", 0, True)
+            return response
+
+        for value, ttl in self.WRITES:
+            client._session.current.is_direct = True
+            with mock.patch.object(Server, "send", lose_the_raw_one):
+                await client.put(self.keys[0], value, ttl=ttl)
+
+            self.assertEqual(responses[-2:], [("PUT", responses[-1][1]), ("POST", responses[-1][1])])
+
+    async def test_transports_repeat_no_write_by_themselves(self) -> None:
+        """The refusal of a second copy says nothing about the first one."""
+        is_first_copy = False
+
+        async def break_once(path: str, _: bytes) -> web.Response | None:
+            nonlocal is_first_copy
+            if path.startswith("kv/") and is_first_copy:
+                is_first_copy = False
+                raise asyncio.CancelledError  # The server then closes the connection.
+            return refusal(403, "forbidden") if path.startswith("kv/") else None
+
+        self.proxy.hook, blocking = break_once, Client(self.proxy.url)
+        self.client._session.current.is_direct = blocking._inner._session.current.is_direct = True
+
+        puts: list[Any] = [
+            self.client.put,
+            lambda *given, ttl: asyncio.to_thread(blocking.put, *given, ttl=ttl),
+        ]
+        for put in puts:
+            is_first_copy = True
+            with self.assertRaises(OutcomeUnknown):
+                await put(self.keys[0], self.TEXT, ttl=600)
 
 
 unittest.main(argv=[sys.argv[0], *NAMES])

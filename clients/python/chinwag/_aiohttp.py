@@ -204,6 +204,11 @@ class _Connector(aiohttp.TCPConnector):
         self._used: WeakSet[Any] = WeakSet()
 
     async def connect(self, req: Any, *arguments: Any, **options: Any) -> aiohttp.connector.Connection:
+        # aiohttp repeats a `PUT` after a broken connection, but only `_update` knows how to retry it.
+        request = _sending.get()
+        if request.is_sent and request.body is not None:
+            raise aiohttp.ServerDisconnectedError
+
         connection = await super().connect(req, *arguments, **options)
         wire = connection.transport
         addresses = [wire and wire.get_extra_info(end) for end in ("sockname", "peername")]
@@ -211,7 +216,6 @@ class _Connector(aiohttp.TCPConnector):
             connection.close()
             raise aiohttp.ClientConnectionError("it has closed the connection")
 
-        request = _sending.get()
         request.may_be_stale = connection.protocol in self._used
         self._used.add(connection.protocol)
         req.headers.update(request.on_connection(*addresses))

@@ -18,6 +18,7 @@ from ._pages import (
     page_of_keys,
     page_of_parts,
 )
+from ._raw_values import LARGE, raw_write
 from ._requests import PAUSE, Requests
 from ._servers import CALLS, ORDERED, Pool, Servers
 from ._session import Session
@@ -153,9 +154,25 @@ class AsyncClient(AsyncWrites):
 
     async def get(self, key: str, *, fresh: bool = False) -> Any:
         """Returns the value of a key, or `None`. Of concurrent values, all replicas choose the same one."""
+        query = b'{"get":%b}' % text_to_json("key", key)
         requests = self._requests(ORDERED if checked("fresh", fresh, bool) else CALLS)
-        value = (await requests.query(b'{"get":%b}' % text_to_json("key", key), fresh))["answer"]["value"]
-        return None if value is None else decode_value(value)
+        large_keys = requests.session.servers.large_keys
+
+        if path := large_keys.paths.get(key):
+            reply = await requests.get_large(path, query, fresh)
+            if isinstance(reply, str | bytes):
+                large_keys.add(key)
+                return reply
+            large_keys.discard(key)
+        else:
+            reply = await requests.query(query, fresh)
+
+        if (tagged := reply["answer"]["value"]) is None:
+            return None
+        value = decode_value(tagged)
+        if isinstance(value, (str, bytes)) and len(value) >= LARGE:
+            large_keys.add(key)
+        return value
 
     async def lookup(self, key: str, *, fresh: bool = False) -> Entry:
         """Returns all concurrent values of a key, with their version and a context for a later write.
@@ -418,15 +435,12 @@ class AsyncClient(AsyncWrites):
     async def _write(
         self, changes: list[Any], conditions: Sequence[Any] = (), context: str = UNSET, is_batch: bool = False
     ) -> Receipt:
-        body = to_json(operation(changes, conditions, context, is_batch))
-        is_plain = not conditions and context is UNSET and not has_ttl(changes)
         requests = self._requests(ORDERED if conditions else CALLS)
-
+        is_plain = not conditions and context is UNSET and not has_ttl(changes)
         if not (conditions or is_batch) and context is UNSET and requests.session.servers.is_store:
-            [kind] = changes[0]
-            if kind in _GROUPED and (groups := requests.transport.write_groups):
-                is_deletion = kind == "delete"
-                return await groups.write(requests, body, may_be_checked=is_plain, is_deletion=is_deletion)
+            return await _write_one(requests, changes[0], is_plain)
+
+        body = to_json(operation(changes, conditions, context, is_batch))
         return await Update(requests, body, may_be_checked=is_plain).apply()
 
     async def _query(self, query: Any, fresh: bool) -> Any:
@@ -472,6 +486,19 @@ class AsyncClient(AsyncWrites):
                     raise
 
         return _of_kind(key, values, kind)
+
+
+async def _write_one(requests: Requests, change: dict[str, Any], may_be_checked: bool) -> Receipt:
+    """Sends a change that has no condition and no context, in its cheapest form."""
+    if raw := raw_write(change):
+        requests.session.servers.large_keys.add(raw.key)
+        update = Update(requests, lambda: to_json(change), may_be_checked=may_be_checked, raw=raw)
+        return await update.apply()
+
+    [kind], body = change, to_json(change)
+    if kind in _GROUPED and (groups := requests.transport.write_groups):
+        return await groups.write(requests, body, may_be_checked=may_be_checked, is_deletion=kind == "delete")
+    return await Update(requests, body, may_be_checked=may_be_checked).apply()
 
 
 def _of_kind(key: str, values: list[Any], kind: type) -> list[Any]:

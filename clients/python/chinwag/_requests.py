@@ -14,6 +14,7 @@ from typing import Any, TypeVar
 from ._clock import monotonic
 from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json, is_not_issued
 from ._process import process
+from ._raw_values import raw_value
 from ._servers import (
     CALLS,
     CHECK_TIME,
@@ -77,6 +78,15 @@ class Requests:
         # We know no other query of another service.
         self._probe_query = self._probe_query or body
         return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers))
+
+    async def get_large(self, path: str, query: bytes, fresh: bool) -> Any:
+        """Returns the text or the bytes at the `path` of a raw value, or otherwise the reply to `query`."""
+        headers = {"Chinwag-Fresh": "true"} if fresh else {}
+
+        async def read(attempt: Attempt) -> Any:
+            return await attempt.read_raw(path, headers) or await attempt.ask("query", query, headers)
+
+        return await self.send_with_retries(read)
 
     async def replicas(self) -> Any:
         return await self.send_with_retries(lambda attempt: attempt.ask("replicas"))
@@ -365,6 +375,18 @@ class Attempt(Limit):
             self.on_success(response)
         return from_json(self.server.url, response.body)
 
+    async def read_raw(self, path: str, headers: dict[str, str]) -> str | bytes | None:
+        """Returns a large value, or `None` if only a query can tell the value or the error."""
+        sent = await self.tokens()
+        response = await self.send(self.server.request(path, None, headers), sent)
+        if response.status != 200 and (error := self.error_in(response)).code in TRANSIENT | LOCAL:
+            raise error
+
+        if value := raw_value(response):
+            self.accept(response, sent)
+            self.on_success(response)
+        return value
+
     async def tokens(self) -> Tokens:
         """Returns at most `TOKENS_MAX` tokens that cover the session. The server merges any excess."""
         session = self._session
@@ -424,7 +446,7 @@ class Attempt(Limit):
 
         try:
             if response.token or (response.status == 410 and not is_not_issued(response.body)):
-                await self._requests.check_timeline(self.server, response.token, request.method == "POST")
+                await self._requests.check_timeline(self.server, response.token, request.body is not None)
         except BaseException:
             if response.stream:
                 response.stream.close()

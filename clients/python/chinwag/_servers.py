@@ -29,6 +29,7 @@ from ._clock import monotonic
 from ._errors import BUSY, LOCAL, Error, NotSent, incomplete
 from ._members_clock import MembersClock
 from ._process import process
+from ._raw_values import LargeKeys
 from ._sockets import sockets
 from ._tokens import parse_timeline
 from ._transport import Expired, Job, Limit, Origin, Request, Response, SharedJob, Slots, Tls, Transport
@@ -109,8 +110,8 @@ class Server:
         self._prefix = quote(parts.path, safe="/%:@!$&'()*+,;=") + "/v1/"
         self._headers = {"Host": parts.netloc.encode("idna").decode(), **headers}
 
-        #: False once the server has refused a checked update (see `_update`) because of a proxy or a NAT.
-        self.takes_checked = True
+        #: Whether no proxy or NAT is in between. Only the response to a checked update shows that.
+        self.is_direct: bool | None = None
         self.heard_at = self._failed_at = -math.inf
         #: The times of the first failure and of the first ping since the last response.
         self._failing_since = self._pinged_since = math.inf
@@ -356,6 +357,7 @@ class Servers:
 
         tls = None if ca is None else _trusting(os.fspath(ca))
         self.is_store = service_version is None
+        self.large_keys = LargeKeys()
         self.all = [Server(url, headers, tls) for url in dict.fromkeys(urls)]
         #: The members' time, if a backend needs it. Other clients save the time for reading it.
         self.clock: MembersClock | None = None

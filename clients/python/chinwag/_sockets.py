@@ -53,7 +53,7 @@ class Sockets(Transport):
             except ConnectionError:
                 # A NAT that has forgotten this connection has also forgotten the older ones.
                 self._close_idle(request.origin, math.inf)
-                if request.method == "POST":
+                if request.body is not None:
                     raise
 
         request.may_be_stale = False

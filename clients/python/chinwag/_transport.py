@@ -140,7 +140,7 @@ class Transport(ABC):
 
     @abstractmethod
     async def send(self, request: Request, limit: Limit) -> Response:
-        """Sends a request, and raises `OSError` if the connection fails. Never sends a POST twice."""
+        """Sends a request, and raises `OSError` if the connection fails. Never sends a body twice."""
 
     @abstractmethod
     async def wait(self, flag: "Flag", timeout: float = math.inf) -> None:

@@ -14,9 +14,11 @@ from typing import Any
 
 from ._clock import monotonic
 from ._errors import Error, from_json
+from ._raw_values import RawWrite
 from ._requests import TOKENS_MAX, Attempt, Requests
 from ._servers import Server
 from ._session import Tokens
+from ._transport import Request
 from ._types import Receipt
 
 #: The maximum age, in seconds, of a token that a checked update may use.
@@ -37,14 +39,19 @@ class Update:
         *,
         may_be_checked: bool = False,
         is_idempotent: bool = False,
+        raw: RawWrite | None = None,
     ) -> None:
-        """If `body` is a function, it is called just before each attempt that no earlier one constrains."""
+        """If `body` is a function, it is called when the update is about to be sent, and if it begins anew.
+
+        `raw` is a cheaper form of the same update.
+        """
         #: How often the update was sent.
         self.copies = 0
         self._requests = requests
         self._session = requests.session
         self._source = body
-        self._body = b""
+        self._body: bytes | None = None
+        self._raw = raw
         self._may_be_checked = may_be_checked
         self._is_idempotent = is_idempotent
         self._is_in_doubt = False
@@ -109,7 +116,7 @@ class Update:
         age = monotonic() - arrived_at
 
         is_recent = server is attempt.server and 0 <= age < _TOKEN_AGE_MAX
-        if not (is_allowed and is_recent and attempt.server.takes_checked and len(tokens) <= TOKENS_MAX):
+        if not (is_allowed and is_recent and len(tokens) <= TOKENS_MAX) or attempt.server.is_direct is False:
             return False
 
         self._covered = tokens
@@ -120,12 +127,23 @@ class Update:
     def _begin(self, tokens: Tokens) -> None:
         """Makes the next request a new update."""
         self._number += 1
-        self._body = self._source() if callable(self._source) else self._source
+        self._body = None
         self._sent = tokens
         self._headers = {"Idempotency-Key": f"{self._series};n={self._number}"}
 
+    def _request(self, server: Server) -> Request:
+        # A proxy would repeat a `PUT` by itself. A refusal of that copy would hide the effect of the first.
+        if (raw := self._raw) and server.is_direct:
+            request = server.request(raw.path, raw.body, self._headers | {"Content-Type": raw.content_type})
+            request.method = "PUT"
+            return request
+
+        if self._body is None:
+            self._body = self._source() if callable(self._source) else self._source
+        return server.request("update", self._body, self._headers)
+
     async def _send(self, attempt: Attempt, is_checked: bool = False) -> Any:
-        request = attempt.server.request("update", self._body, self._headers)
+        request = self._request(attempt.server)
         request.is_checked = is_checked
         was_in_doubt, self._is_in_doubt = self._is_in_doubt, True
         self.copies += 1
@@ -138,6 +156,8 @@ class Update:
                     _raise_failed_check(attempt, error, response.token)
                 if self._is_idempotent:
                     raise error
+            elif is_checked:
+                attempt.server.is_direct = True
 
             attempt.accept(response, self._sent | self._covered)
             attempt.on_success(response)
@@ -163,8 +183,6 @@ class _CheckFailed(Error):
 
 def _raise_failed_check(attempt: Attempt, error: Error, token: str | None) -> None:
     """Raises `_CheckFailed` if the server would take the same write without a check."""
-    if error.code in ("token_outdated", "session_required"):
-        raise _CheckFailed(error, token)
-    if error.code == "indirect_connection":
-        attempt.server.takes_checked = False
+    if error.code in ("token_outdated", "session_required", "indirect_connection"):
+        attempt.server.is_direct = error.code != "indirect_connection"
         raise _CheckFailed(error, token)

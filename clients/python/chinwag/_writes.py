@@ -33,7 +33,8 @@ class AsyncWrites:
         is_text = isinstance(checked("value", value, str, bytes, bytearray), str)
         change = {"put": {**texts(key=key), "value": value}}
         if ttl is not None or not is_text:
-            blob = {"text" if is_text else "bytes": value}
+            # The caller may change a `bytearray` before a retry.
+            blob: Any = {"text": value} if isinstance(value, str) else {"bytes": bytes(value)}
             change = {"write": {"key": key, "value": blob, "ttl_ms": None if ttl is None else ttl_ms(ttl)}}
 
         return await self._write([change], _conditions(key, if_version, if_absent), context)
