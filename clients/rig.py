@@ -43,6 +43,9 @@ TOO_LARGE = "(too large)"
 #: The first bytes of an HTTP request that can be part of a call.
 METHODS = (b"GET /", b"POST /")
 
+#: The first bytes of a request in which each query gets its answer at once, or nothing.
+FIRST_TRY = b"POST /v1/queries"
+
 numbers = itertools.count()
 
 
@@ -164,7 +167,7 @@ class Door:
                         elif await self._passes(is_reply=target is writer, is_check=is_health_check(data)):
                             if data.startswith(b"POST /v1/update"):
                                 data = await self._on_update(data, source, writer, back)
-                            elif data.startswith(b"POST /v1/query") and self.before_query:
+                            elif data.startswith((b"POST /v1/query", FIRST_TRY)) and self.before_query:
                                 await self.before_query(data)
                             elif target is writer and self.on_event:
                                 unfinished = self._report_events(unfinished + data)
@@ -176,7 +179,10 @@ class Door:
             await asyncio.gather(relay(reader, back), relay(back_reader, writer))
 
     def _own_answer(self, request):
-        """Returns the response to a health check that the door does not pass on, or `None`."""
+        """Returns the response to a health check or a first try that the door does not pass on, or `None`."""
+        if request.startswith(FIRST_TRY) and self.responses.get("query"):
+            # The client then sends the ordinary query, for which the response is meant.
+            return b"HTTP/1.1 200 OK\r\nContent-Length: 6\r\n\r\n[null]"
         if request.startswith(b"HEAD "):
             return b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n" if self.answers_pings else None
         if self.answers_checks and is_health_check(request):

@@ -125,8 +125,14 @@ def members_clock() -> MembersClock:
     return cache.client._inner._session.servers.clock
 
 
-def counting_requests() -> mock._patch:
-    return mock.patch.object(Attempt, "send", autospec=True, side_effect=Attempt.send)
+@contextmanager
+def counting_requests() -> Iterator[mock.Mock]:
+    """Counts the requests of calls. It allows no first tries, which a busy server may leave unanswered."""
+    with (
+        mock.patch("chinwag._requests.server_for_first_try", return_value=None),
+        mock.patch.object(Attempt, "send", autospec=True, side_effect=Attempt.send) as send,
+    ):
+        yield send
 
 
 def name(request):
@@ -245,6 +251,18 @@ class SessionTests(SimpleTestCase):
             self.client.cookies["sessionid"] = cookie
         response = self.client.get("/news", {"do": action})
         return response.get("Cache-Control"), response.get("CDN-Cache-Control")
+
+    def test_page_reads_its_session_once_and_again_to_save_it(self) -> None:
+        """The second read notices a logout. A write with a time to live takes two requests."""
+        _, ann = self.visit(name="Ann")
+        counts = []
+
+        for cookie, changes in [("", {}), (ann, {}), (ann, {"name": "Anne"})]:
+            with counting_requests() as send:
+                self.visit(cookie, **changes)
+            counts.append(send.call_count)
+
+        self.assertEqual(counts, [0, 1, 1 + 1 + 2])
 
     def test_response_with_cookie_or_data_is_private(self) -> None:
         _, ann = self.visit(name="Ann")

@@ -8,16 +8,18 @@ import json
 import logging
 import signal
 import sys
+import time
 import unittest
 import uuid
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any
 from unittest import mock
 
 import aiohttp
 from aiohttp import web
-from chinwag import AsyncClient, Client, Error, OutcomeUnknown, Receipt
-from chinwag._servers import Server
+from chinwag import AsyncClient, Client, Error, OutcomeUnknown, Receipt, Unavailable
+from chinwag._servers import Server, Watchdog
 from chinwag._transport import Request
 
 URL, *NAMES = sys.argv[1:]
@@ -206,6 +208,212 @@ class WriteGroupTests(ProxyTests):
         await until(lambda: not self.client._session.calls)
 
 
+class FirstTryTests(ProxyTests):
+    """A busy store may leave any first try unanswered, so the proxy answers those that a test counts."""
+
+    def answer_with_keys(self, count: int = 1000) -> None:
+        """Answers the first queries of each request with their own keys, but not those for `blocked`."""
+
+        async def answer(path: str, body: bytes) -> web.Response | None:
+            if path != "queries":
+                return None
+
+            results, room = [], iter(range(count))
+            for tokens, queries in json.loads(body):
+                keys = [query["get"] if next(room, None) is not None else "blocked" for query in queries]
+                answers = [None if key == "blocked" else {"value": {"text": key}} for key in keys]
+                results.append([tokens.split(",")[0], "0", answers] if any(answers) else None)
+            return web.json_response(results)
+
+        self.proxy.hook = answer
+
+    def paths(self) -> list[str]:
+        return [path for path, _ in self.proxy.requests]
+
+    def start_gets(self, client: AsyncClient) -> list[asyncio.Task[Any]]:
+        return [asyncio.create_task(client.get(key)) for key in self.keys]
+
+    async def test_store_answers_first_tries(self) -> None:
+        await asyncio.gather(*(self.client.put(key, key) for key in self.keys))
+        reader = AsyncClient(self.proxy.url, session=self.client.session, timeout=600)
+        await reader.get(self.key)
+
+        # The reader's token must cover what it has read, although that is a later update.
+        self.proxy.requests.clear()
+        while self.paths() != ["queries"]:
+            await self.client.put(self.key, "later")
+            before = reader.session
+            self.proxy.requests.clear()
+            *values, entry = await asyncio.gather(*self.start_gets(reader), reader.lookup(self.key))
+
+        self.assertEqual((values, entry.values), (self.keys, ["later"]))
+        self.assertNotIn(before, reader.session)
+        await reader.put(self.key, "replaced", context=entry.context)
+        self.assertEqual((await reader.lookup(self.key)).values, ["replaced"])
+
+    async def test_sessions_share_a_request_but_no_token(self) -> None:
+        self.answer_with_keys()
+        users = [self.client.with_session(f"token{number}") for number in range(2)]
+
+        values = await asyncio.gather(users[0].get("a"), users[1].get("b"), users[0].get("c"))
+
+        request = [["token0", [{"get": "a"}, {"get": "c"}]], ["token1", [{"get": "b"}]]]
+        self.assertEqual((values, self.proxy.bodies("queries")), (["a", "b", "c"], [request]))
+        self.assertEqual([user.session for user in users], ["token0", "token1"])
+
+    async def test_single_query_of_either_client_has_a_first_try(self) -> None:
+        self.answer_with_keys()
+        blocking = Client(self.proxy.url, session=self.client.session)
+
+        values = [await self.client.get("a"), await asyncio.to_thread(blocking.get, "b")]
+        values.append(await asyncio.to_thread(blocking.get, "blocked"))
+
+        self.assertEqual((values, self.paths()), (["a", "b", None], ["queries"] * 3 + ["query"]))
+
+    async def test_some_queries_get_no_first_try(self) -> None:
+        client = self.client
+
+        await asyncio.gather(
+            client.get("a", fresh=True),
+            client.with_session("").get("a"),
+            client.query({"keys": {"prefix": self.key}}),
+            client.read(f"{self.key}{number}" for number in range(300)),
+        )
+
+        self.assertEqual(set(self.paths()), {"query"})
+
+    async def test_forged_or_invalid_query_fails_no_other(self) -> None:
+        token = self.client.session
+        forged = self.client.with_session(token[:10] + ("1" if token[10] == "0" else "0") + token[11:])
+        calls = [forged.get("a"), self.client.query({"no such": 1}), self.client.get(self.key)]
+
+        *errors, value = await asyncio.gather(*calls, return_exceptions=True)
+
+        codes = [isinstance(error, Error) and error.code for error in errors]
+        self.assertEqual((codes, value), (["session_lost", "invalid_request"], None))
+
+    async def test_burst_stays_within_the_limits_of_a_request(self) -> None:
+        self.answer_with_keys()
+        keys = [str(number).ljust(length) for length in (4, 4000) for number in range(300)]
+
+        values = await asyncio.gather(*map(self.client.get, keys))
+
+        self.assertEqual((values, set(self.paths())), (keys, {"queries"}))
+        self.assertLess(max(len(body) for _, body in self.proxy.requests), 64 << 10)
+
+    async def test_many_tokens_are_merged_before_a_first_try(self) -> None:
+        tokens = []
+        for _ in range(40):
+            await self.client.delete(self.key)
+            tokens.append(self.client.session)
+        self.answer_with_keys()
+
+        values = await asyncio.gather(*self.start_gets(self.client.with_session(",".join(tokens))))
+
+        self.assertEqual(values, self.keys)
+        self.assertLessEqual(self.paths().count("queries"), 2)
+
+    async def test_session_that_has_moved_takes_no_answer(self) -> None:
+        """It would otherwise depend on two servers, which a cut may divide."""
+        client = AsyncClient([self.proxy.url, URL], session=self.client.session, timeout=600)
+        self.answer_with_keys()
+        answer = self.proxy.hook
+
+        async def move_and_answer(path: str, body: bytes) -> web.Response | None:
+            client._session.current = client._session.servers.all[1]
+            return answer and await answer(path, body)
+
+        self.proxy.hook = move_and_answer
+
+        self.assertEqual(await asyncio.gather(*self.start_gets(client)), [None] * 10)
+
+    async def test_queries_that_a_server_has_not_reached_share_the_next_request(self) -> None:
+        self.answer_with_keys(count=4)
+
+        # A caller that has gone on to watch over a slow request would ask alone.
+        with mock.patch("chinwag._shared_queries._UNWATCHED_MAX", 600):
+            values = await asyncio.gather(self.client.get("blocked"), *self.start_gets(self.client))
+
+        self.assertEqual((values, self.paths().count("query")), ([None, *self.keys], 1))
+
+    async def test_server_without_the_path_is_asked_once(self) -> None:
+        async def refuse(response: web.Response, path: str, _: bytes) -> web.Response | None:
+            return response if path == "queries" else None
+
+        for response in (refusal(404, "unknown_path"), web.Response(status=403), web.Response(text="<html>")):
+            self.proxy.requests.clear()
+            self.proxy.hook = partial(refuse, response)
+            client = AsyncClient(self.proxy.url, session=self.client.session, timeout=600)
+
+            for _ in range(2):
+                self.assertEqual(await asyncio.gather(*self.start_gets(client)), [None] * 10)
+
+            self.assertEqual(self.paths().count("queries"), 1)
+            self.assertGreater(client._session.current.first_tries_at, time.monotonic() + 60)
+
+    async def test_response_without_an_answer_is_no_sign_of_life(self) -> None:
+        server, heard = self.client._session.current, []
+
+        async def say_nothing(path: str, _: bytes) -> web.Response | None:
+            heard.append(server.heard_at)
+            return web.json_response([None]) if path == "queries" else None
+
+        self.proxy.hook = say_nothing
+        await self.client.get("a")
+
+        self.assertEqual((self.paths(), heard[1]), (["queries", "query"], heard[0]))
+
+    async def test_slow_server_gets_no_query_twice(self) -> None:
+        self.answer_with_keys()
+        answer, resume = self.proxy.hook, asyncio.Event()
+
+        async def answer_late(path: str, body: bytes) -> web.Response | None:
+            await resume.wait()
+            return answer and await answer(path, body)
+
+        self.proxy.hook = answer_late
+        first, *others = self.start_gets(self.client)
+
+        # The first caller watches over the request, and then another one in its place.
+        await until(lambda: self.client._session.calls)
+        first.cancel()
+        await asyncio.wait([first])
+        await until(lambda: self.client._session.calls)
+        self.assertEqual(len(self.client._session.calls), 1)
+        resume.set()
+
+        self.assertEqual((await asyncio.gather(*others), self.paths()), (self.keys[1:], ["queries"]))
+
+    async def test_failover_counts_from_the_start_of_the_first_try(self) -> None:
+        client = AsyncClient([self.proxy.url, URL], session=self.client.session, timeout=600)
+        arrivals = []
+
+        async def hang(path: str, _: bytes) -> None:
+            arrivals.append(time.monotonic())
+            await asyncio.Event().wait()
+
+        self.proxy.hook = hang
+        self.enterContext(mock.patch("chinwag._shared_queries._QUERIES_MAX", 1))
+        with mock.patch("chinwag._requests.Watchdog", wraps=Watchdog) as watchdog:
+            values = await asyncio.gather(*self.start_gets(client))
+
+        # The queued calls leave together with those in flight. The silent server gets only checks for lag.
+        calls = [query for query in self.proxy.bodies("query") if query != {"read": []}]
+        self.assertEqual((values, self.paths().count("queries"), calls), ([None] * 10, 8, []))
+        self.assertLess(watchdog.call_args_list[0].args[2], arrivals[0])
+        await until(lambda: not client._transport().shared_queries.queues)  # type: ignore[union-attr]
+
+    async def test_each_caller_keeps_its_own_timeout(self) -> None:
+        resume = self.hold("queries")
+        patient = self.start_gets(self.client)
+
+        with self.assertRaises(Unavailable):
+            await self.client.with_session(self.client.session, timeout=1).get("a")
+        resume.set()
+
+        self.assertEqual(await asyncio.gather(*patient), [None] * 10)
+
+
 class LargeValueTests(ProxyTests):
     TEXT, BYTES = '\ufeff"ä\n' * 5000, bytes(range(256)) * 80
     WRITES: list[tuple[str | bytes, int | None]] = [(TEXT, None), (TEXT, 600), (BYTES, None), (BYTES, 600)]
@@ -219,7 +427,9 @@ class LargeValueTests(ProxyTests):
 
     def record_requests(self) -> Callable[[], list[str]]:
         """Returns a function that lists the method and the path of each call, and forgets them."""
-        send = self.enterContext(mock.patch.object(Server, "send", autospec=True, side_effect=Server.send))
+        send = self.enterContext(
+            mock.patch.object(Server, "exchange", autospec=True, side_effect=Server.exchange)
+        )
 
         def take() -> list[str]:
             requests: list[Request] = [call.args[2] for call in send.call_args_list]
@@ -238,7 +448,8 @@ class LargeValueTests(ProxyTests):
             self.assertEqual((await client.get(key), requests()), (value, ["PUT kv", "GET kv"]))
 
             entry = await client.lookup(key)
-            self.assertEqual((entry.values, entry.ttl, requests()), ([value], ttl, ["POST query"]))
+            self.assertEqual((entry.values, entry.ttl), ([value], ttl))
+            requests()
 
     async def test_proxy_gets_no_request_that_it_would_repeat_or_change(self) -> None:
         keys = [self.key + end for end in ("a/../b", "a//b", "a/", "a%2Fb", "a?b", "x" * 400, "plain")]

@@ -12,6 +12,7 @@ from weakref import WeakSet
 
 from ._clock import monotonic
 from ._process import process
+from ._shared_queries import SharedQueries
 from ._sockets import sockets
 from ._transport import IDLE_TIME, Flag, Limit, Request, Response, Timer, Transport, finish
 from ._write_groups import WriteGroups
@@ -42,6 +43,7 @@ class Aiohttp(Transport):
         super().__init__()
         self._loop = loop
         self.write_groups = WriteGroups()
+        self.shared_queries = SharedQueries(self, loop, self.call_later)
         self.http = aiohttp.ClientSession(
             connector=_Connector(),
             cookie_jar=aiohttp.DummyCookieJar(),

@@ -112,7 +112,7 @@ class Follower:
         # A watch that resumes needs the tokens too, because a gateway must find their side of a cut.
         response = await attempt.send(request, await attempt.tokens())
         if not response.stream:
-            raise attempt.error_in(response)
+            raise server.error_in(response)
 
         try:
             if server is not self._home:

@@ -9,10 +9,11 @@ import weakref
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from itertools import islice
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._clock import monotonic
-from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, failure, from_json, is_not_issued
+from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, from_json, is_not_issued
+from ._first_try import begin_part, request_for, send_first_tries, server_for_first_try
 from ._process import process
 from ._raw_values import raw_value
 from ._servers import (
@@ -26,18 +27,18 @@ from ._servers import (
     Server,
     Watchdog,
 )
-from ._session import Session, Tokens
+from ._session import TOKENS_MAX, Session, Tokens
 from ._sockets import sockets
 from ._tokens import parse_timeline
 from ._transport import Expired, Limit, Request, Response, Slots, Span, Transport, finish
+
+if TYPE_CHECKING:
+    from ._shared_queries import SharedQuery
 
 T = TypeVar("T")
 
 #: Seconds between two attempts.
 PAUSE = 0.1
-
-#: The greatest number of tokens in one request.
-TOKENS_MAX = 32
 
 #: Seconds for which a session stays at an isolated server after it has found no better one.
 _ISOLATED_STAY = 5.0
@@ -73,11 +74,51 @@ class Requests:
         #: The time at which the current call gives up, unless a server has come back by then.
         self._return_by = math.inf
 
+        # Only a query of a client sets these, and that has its own `Requests`.
+        #: The start of the call, if that was before `send_with_retries`.
+        self._began: float | None = None
+        #: The first try with which the next attempt goes on, and the server at which it makes a new one.
+        self._shared: SharedQuery | None = None
+        self._first_try_at: Server | None = None
+
     async def query(self, body: bytes, fresh: bool = False) -> Any:
-        headers = {"Chinwag-Fresh": "true"} if fresh else {}
         # We know no other query of another service.
         self._probe_query = self._probe_query or body
-        return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers))
+
+        server = server_for_first_try(self.session, body) if self._pool is CALLS and not fresh else None
+        if not server:
+            headers = {"Chinwag-Fresh": "true"} if fresh else {}
+            return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers))
+
+        if (sharing := self.transport.shared_queries) and (
+            shared := sharing.begin(self.session, server, body)
+        ):
+            self._began = shared.began
+            try:
+                if len(self.session.seen) > TOKENS_MAX:
+                    await sharing.merge_tokens(shared, lambda: self.send_with_retries(Attempt.tokens))
+                if server is self.session.current and await sharing.ask(shared):
+                    self._shared = shared
+                    return shared.reply or await self.send_with_retries(lambda one: one.ask("query", body))
+            finally:
+                shared.leave()
+
+        self._first_try_at = server
+        return await self.send_with_retries(lambda attempt: self._ask_with_first_try(attempt, body))
+
+    async def _ask_with_first_try(self, attempt: "Attempt", body: bytes) -> Any:
+        """Makes a first try of its own within an attempt, so that it has the attempt's pool and watchdog."""
+        server, self._first_try_at = self._first_try_at, None
+        if server is attempt.server and (part := begin_part(self.session, [body])):
+            request = request_for(server, [part])
+            try:
+                [reply] = await send_first_tries(server, self.transport, request, [part], attempt)
+            finally:
+                attempt.may_be_stale = request.may_be_stale
+            if reply:
+                return reply
+
+        return await attempt.ask("query", body)
 
     async def get_large(self, path: str, query: bytes, fresh: bool) -> Any:
         """Returns the text or the bytes at the `path` of a raw value, or otherwise the reply to `query`."""
@@ -123,7 +164,7 @@ class Requests:
     ) -> T:
         session, servers = self.session, self.session.servers
         timeout = min(timeout, session.timeout)
-        began = monotonic()
+        began = self._began or monotonic()
         end = began + timeout
         call = Span(began, end)
 
@@ -136,7 +177,7 @@ class Requests:
             servers.check_health(first)
             if servers.before(first):
                 _probe_later(session)
-        self._return_by = began + servers.return_time() if were_down else math.inf
+        self._return_by = monotonic() + servers.return_time() if were_down else math.inf
 
         server = first
         failures = Failures(servers)
@@ -204,6 +245,11 @@ class Requests:
         attempt = Attempt(self, server, timeout, stall_timeout, self._probe_query, self._return_by)
         if call:
             attempt.deadline = call.deadline
+
+        if shared := self._shared:
+            self._shared = None
+            if reply := await attempt.continue_after(shared):
+                return reply  # type: ignore[no-any-return]
 
         slots = server.slots(self.transport, self._pool)
         try:
@@ -348,6 +394,15 @@ class Attempt(Limit):
             raise Expired
         return min(self.interval, end - now, until - now)
 
+    async def continue_after(self, shared: "SharedQuery") -> Any:
+        """Takes over the wait for a first try, with its times. Returns the reply, or `None`."""
+        if shared.server is not self.server:
+            shared.leave()
+            return None
+
+        self._waits_since, self.end = shared.since, min(self.end, shared.since + shared.share)
+        return await shared.finish(self._requests.transport, self)
+
     async def wait_for(self, slots: Slots, call: Span | None = None) -> bool:
         """Returns whether this attempt has got a slot in time. Only a hanging server uses up the timeout."""
 
@@ -379,7 +434,7 @@ class Attempt(Limit):
         """Returns a large value, or `None` if only a query can tell the value or the error."""
         sent = await self.tokens()
         response = await self.send(self.server.request(path, None, headers), sent)
-        if response.status != 200 and (error := self.error_in(response)).code in TRANSIENT | LOCAL:
+        if response.status != 200 and (error := self.server.error_in(response)).code in TRANSIENT | LOCAL:
             raise error
 
         if value := raw_value(response):
@@ -429,7 +484,7 @@ class Attempt(Limit):
         """
         response = await self.send(self.server.request("session"), sent)
         if response.status != 200 or not response.token:
-            raise self.error_in(response)
+            raise self.server.error_in(response)
         return response.token
 
     async def send(self, request: Request, tokens: Tokens) -> Response:
@@ -463,18 +518,12 @@ class Attempt(Limit):
         """
         self._session.adopt(response.token, covered)
         if response.status != 200:
-            raise self.error_in(response)
+            raise self.server.error_in(response)
 
     def on_success(self, response: Response) -> None:
         """Notes that the session has just adopted the token of a successful query or update."""
         if response.token:
             self._session.last_success = self.server, response.arrived_at
-
-    def error_in(self, response: Response) -> Error:
-        error = failure(self.server.url, response.status, response.body)
-        if (delay := response.headers.get("retry-after", "")).isdecimal():
-            error.retry_after = float(delay)
-        return error
 
 
 def leave_isolated(session: Session, isolated: Server) -> None:

@@ -26,7 +26,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlsplit
 
 from ._clock import monotonic
-from ._errors import BUSY, LOCAL, Error, NotSent, incomplete
+from ._errors import BUSY, LOCAL, Error, NotSent, failure, incomplete
 from ._members_clock import MembersClock
 from ._process import process
 from ._raw_values import LargeKeys
@@ -112,6 +112,8 @@ class Server:
 
         #: Whether no proxy or NAT is in between. Only the response to a checked update shows that.
         self.is_direct: bool | None = None
+        #: The time before which the server gets no first try, and how many in a row have had no answer.
+        self.first_tries_at, self.misses = -math.inf, 0
         self.heard_at = self._failed_at = -math.inf
         #: The times of the first failure and of the first ping since the last response.
         self._failing_since = self._pinged_since = math.inf
@@ -129,7 +131,7 @@ class Server:
         self.is_slow = False
         #: Whether calls may begin here instead of at a slow server.
         self.is_alternative = False
-        self._last_token = ""
+        self.last_token = ""
         self._recheck_at, self._recheck_pause = -math.inf, _RECHECK_PAUSE
         self._alternative_checks: SharedJob[None] = SharedJob()
         self._pings: SharedJob[None] = SharedJob()
@@ -145,6 +147,12 @@ class Server:
         A server that refuses connections is not silent, because trying it costs no time.
         """
         return monotonic() >= self._pinged_since + _STALL_TIMEOUT
+
+    @property
+    def takes_first_tries(self) -> bool:
+        """Whether first tries have no pause, and no failure, ping or lag puts the server in doubt."""
+        is_responsive = self._unanswered_since == self._pinged_since == math.inf
+        return is_responsive and not self._overdue and monotonic() >= self.first_tries_at
 
     @property
     def is_gone(self) -> bool:
@@ -164,7 +172,7 @@ class Server:
         """
         return max(self._busy_until - monotonic(), 0)
 
-    def _on_response(self, sent_at: float, is_completion: bool) -> None:
+    def _on_sign_of_life(self, sent_at: float, is_completion: bool) -> None:
         with process().mutex:
             self.heard_at = now = monotonic()
             self.is_down = False
@@ -178,7 +186,7 @@ class Server:
                 if now + 2 * took > self._busy_until:
                     self._busy_until = now + 2 * took
 
-    def _on_no_response(self, sent_at: float) -> None:
+    def on_no_response(self, sent_at: float) -> None:
         with process().mutex:
             self._unanswered_since = min(self._unanswered_since, max(sent_at, self.heard_at))
             self.is_down = monotonic() >= self._unanswered_since + _RESTART_TIME
@@ -213,20 +221,33 @@ class Server:
     async def send(self, transport: Transport, request: Request, limit: Limit, *, is_call: bool) -> Response:
         """Sends a request, and notes what its outcome says about this server. A check is no call."""
         sent_at = monotonic()
+        response = await self.exchange(transport, request, limit)
+        self.on_response(response, sent_at, is_call=is_call)
+        return response
+
+    async def exchange(self, transport: Transport, request: Request, limit: Limit) -> Response:
+        """Sends a request, and leaves it to the caller whether its response counts for `on_response`."""
+        sent_at = monotonic()
         try:
-            response = await transport.send(request, limit)
+            return await transport.send(request, limit)
         except (OSError, Expired) as problem:
-            self._on_no_response(sent_at)
+            self.on_no_response(sent_at)
             raise self.explain(problem, request.is_sent) from None
 
+    def on_response(self, response: Response, sent_at: float, *, is_call: bool) -> None:
         # A proxy's error page is no sign of life, and neither is the error of a server whose disk hangs.
         if response.status < 500 or "chinwag-service-version" in response.headers:
-            self._on_response(sent_at, is_call and response.status == 200)
-            self._last_token = response.token or self._last_token
+            self._on_sign_of_life(sent_at, is_call and response.status == 200)
+            self.last_token = response.token or self.last_token
             self.is_slow = "chinwag-slow" in response.headers
         else:
-            self._on_no_response(sent_at)
-        return response
+            self.on_no_response(sent_at)
+
+    def error_in(self, response: Response) -> Error:
+        error = failure(self.url, response.status, response.body)
+        if (delay := response.headers.get("retry-after", "")).isdecimal():
+            error.retry_after = float(delay)
+        return error
 
     def explain(self, problem: OSError | Expired, is_sent: bool) -> Exception:
         """Turns the failure of a connection into an error of this package."""
@@ -311,7 +332,7 @@ class Server:
     async def _check_alternative(self, slow: "Server") -> None:
         # A ping is not enough. If a session wrote both at the slow server and at one that is cut off from it,
         # neither could serve that session.
-        probe = Probe(EMPTY_QUERY, slow._last_token)
+        probe = Probe(EMPTY_QUERY, slow.last_token)
         response = await self._send_probe(probe, _PING_TIMEOUT + slow.allowance)
         # Only the store knows this query, so for another service we learn only that the server is up.
         self.is_alternative = response is not None and response.status in (200, 400)

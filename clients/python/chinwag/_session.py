@@ -18,6 +18,9 @@ from ._types import checked, seconds
 
 Tokens = frozenset[str]
 
+#: The greatest number of tokens in one request.
+TOKENS_MAX = 32
+
 #: Seconds between two probes of the preferred servers: at first, and after the longest backoff.
 _PROBE_PAUSE, _PROBE_PAUSE_MAX = 1.0, 60.0
 
@@ -93,13 +96,13 @@ class Session:
                 self.seen = (self.seen - covered) | {token}
 
     def adopt_at(self, server: Server, token: str, covered: Tokens) -> bool:
-        """Adopts the token of a watch, and returns `True`, unless the session has left that watch's server.
+        """Adopts the token of a watch or a first try, and returns `True`, unless the session has moved on.
 
         A session that depends on two servers can continue at neither, if they are cut off from each other.
         """
         with process().mutex:
-            if server is self.current:
-                self.adopt(token, covered)
+            if token and server is self.current:
+                self.seen = (self.seen - covered) | {token}
             return server is self.current
 
     def end(self, witness: Server, cause: Error) -> None:

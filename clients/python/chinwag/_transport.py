@@ -17,6 +17,7 @@ from ._clock import monotonic
 from ._process import process
 
 if TYPE_CHECKING:
+    from ._shared_queries import SharedQueries
     from ._write_groups import WriteGroups
 
 T = TypeVar("T")
@@ -132,6 +133,7 @@ class Transport(ABC):
 
     #: Only an event loop can tell which calls begin together.
     write_groups: "WriteGroups | None" = None
+    shared_queries: "SharedQueries | None" = None
 
     def __init__(self) -> None:
         self.process = process()

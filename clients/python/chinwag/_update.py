@@ -15,9 +15,9 @@ from typing import Any
 from ._clock import monotonic
 from ._errors import Error, from_json
 from ._raw_values import RawWrite
-from ._requests import TOKENS_MAX, Attempt, Requests
+from ._requests import Attempt, Requests
 from ._servers import Server
-from ._session import Tokens
+from ._session import TOKENS_MAX, Tokens
 from ._transport import Request
 from ._types import Receipt
 
@@ -151,7 +151,7 @@ class Update:
         try:
             response = await attempt.send(request, self._sent)
             if response.status != 200:
-                error = attempt.error_in(response)
+                error = attempt.server.error_in(response)
                 if is_checked and not error.may_take_effect:
                     _raise_failed_check(attempt, error, response.token)
                 if self._is_idempotent:
