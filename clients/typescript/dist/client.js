@@ -8,7 +8,7 @@ import { changesOfPage, checkPageOptions, PageReader, pageOfElements, pageOfEntr
 import { hasCode, nullIfDeclined } from "./problems.js";
 import { askReplicas, getLarge, sendQuery, shareQuery } from "./query.js";
 import { Session } from "./session.js";
-import { blobOf, conditionsOf, decodeGet, decodeItem, decodeValue, putOf, withExpiry, } from "./store.js";
+import { BATCH_CHANGES_MAX, blobOf, conditionsOf, decodeGet, decodeItem, decodeValue, putOf, removalsOf, withExpiry, } from "./store.js";
 import { closable, follow } from "./subscription.js";
 import { now, sleep } from "./time.js";
 import { startWatch } from "./watch.js";
@@ -109,6 +109,32 @@ export class Client {
     async length(key, options) {
         const { answer } = await this.#ask({ length: checkText(key, "key") }, options);
         return Number(answer.length);
+    }
+    /**
+     * Removes all but the last `keep` elements of a set, map or list, and returns how many it has removed.
+     *
+     * Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of a
+     * partition, can leave more until the next call. After an error, some elements may be gone.
+     */
+    async trim(key, keep) {
+        if (!Number.isSafeInteger(keep) || keep < 0)
+            throw invalid("keep", keep, "an integer of at least 0");
+        const session = this.#session;
+        const surplus = (await this.length(key)) - keep;
+        let removed = 0;
+        while (removed < surplus) {
+            const limit = Math.min(surplus - removed, BATCH_CHANGES_MAX);
+            const { elements } = (await this.#ask({ elements: { key, limit } })).answer;
+            // Another client may have trimmed since `length`. Only the page's own total tells which of its
+            // elements have `keep` later ones.
+            const removals = removalsOf(key, elements.values).slice(0, Math.max(0, Number(elements.total) - keep));
+            if (!removals.length)
+                break;
+            session.throwIfLost();
+            await this.batch(removals);
+            removed += removals.length;
+        }
+        return removed;
     }
     /** Yields the keys that begin with `prefix`, which can be empty, without reading their values. */
     keys(prefix, options = {}) {
