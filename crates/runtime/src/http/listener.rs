@@ -4,6 +4,7 @@
 use crate::http::{
     connections::{Connection, Connections},
     credentials::Credentials,
+    repoll::Repoll,
 };
 use axum::{
     body::{Body, HttpBody},
@@ -278,15 +279,15 @@ impl Listener {
         let mut serving = pin!(self.http.serve_connection(TokioIo::new(stream), service));
         let closed = pin!(closing.clone().wait());
         let revoked = pin!(self.revoked(connection));
-        let result = match select(serving.as_mut(), select(closed, revoked)).await {
+        let result = match select(Repoll::new(serving.as_mut()), select(closed, revoked)).await {
             Either::Left((result, _)) => result,
-            Either::Right((Either::Left(_closed), mut serving)) => {
+            Either::Right((Either::Left(_closed), _)) => {
                 serving.as_mut().graceful_shutdown();
                 serving.await
             }
             // The connection counts against the name of its token, and would lock out the replacement. So
             // its client cannot keep it by reading slowly, or by leaving it open after the response.
-            Either::Right((Either::Right(_revoked), mut serving)) => {
+            Either::Right((Either::Right(_revoked), _)) => {
                 serving.as_mut().graceful_shutdown();
                 let _ = timeout(DRAIN_TIMEOUT, serving).await;
                 return false;

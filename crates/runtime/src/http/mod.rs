@@ -7,7 +7,7 @@
 //! There are two kinds of token. An *access token* authenticates a client, and a *session token* records the
 //! updates that the client has seen.
 //!
-//! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`, `socket_owner.rs`.
+//! - Startup and connections: `api.rs`, `listener.rs`, `connections.rs`, `repoll.rs`, `socket_owner.rs`.
 //! - Authentication and limits: `middleware.rs`, `access.rs`, `credentials.rs`, `cors.rs`, `quota.rs`.
 //! - Handlers: `router.rs`, `routes.rs`, `store.rs`, `first_try.rs`, `watch/`.
 //! - Health: `readiness.rs`, `local_replica.rs`.
@@ -40,6 +40,7 @@ mod preconditions;
 mod problem;
 mod quota;
 mod readiness;
+mod repoll;
 mod router;
 mod routes;
 mod session_tokens;

@@ -404,7 +404,8 @@ impl Sessions {
         }
 
         let _permit = self.conversions.acquire(name, 1, Duration::MAX).await;
-        task::yield_now().await;
+        // In this task, the yield would end with the second poll of `repoll.rs`, before any other request.
+        let _ = task::spawn(task::yield_now()).await;
         conversion()
     }
 
