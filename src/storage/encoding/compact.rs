@@ -12,6 +12,9 @@ use serde::{Serialize, de::DeserializeOwned};
 /// Bytes of the stack that decoding a request may use: an eighth of the usual stack of a thread.
 const REQUEST_STACK_BYTES_MAX: usize = 256 << 10;
 
+/// The room that a buffer keeps for the fields after a long text. Growing for them would copy that text.
+const SPARE_BYTES: usize = 64;
+
 /// Why bytes are not the compact encoding of a type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompactError {
@@ -103,7 +106,10 @@ impl ser_flavors::Flavor for Append<'_> {
     fn try_extend(&mut self, bytes: &[u8]) -> Result<(), !> {
         match bytes {
             [byte] => self.0.push(*byte),
-            _ => self.0.extend_from_slice(bytes),
+            _ => {
+                self.0.reserve(bytes.len() + SPARE_BYTES);
+                self.0.extend_from_slice(bytes);
+            }
         }
         Ok(())
     }

@@ -168,7 +168,7 @@ impl FirstTry<'_> {
     }
 
     /// Returns whether a query or an answer could also cross the network, so that a first try accepts no
-    /// more than an ordinary call. That limits their nesting too. The types of the store always pass.
+    /// more than an ordinary call. That limits their nesting too. The store's JSON has the same limits.
     fn survives_encoding(&self, data: &impl Datum) -> bool {
         let service = self.host.service();
         service.is::<Store>() || check_request(service, data).is_ok()
