@@ -126,7 +126,7 @@ impl SessionTokens {
     /// Adds the token to a response. `middleware.rs` copies it into a cookie.
     pub fn attach(self, mut response: Response) -> Response {
         if let Some(token) = self.token {
-            let token = HeaderValue::try_from(token.to_string()).expect("a token is plain text");
+            let token = HeaderValue::try_from(String::from(token)).expect("a token is plain text");
             response.headers_mut().insert(SESSION, token);
         }
         response

@@ -174,8 +174,9 @@ impl Accepted {
 
     fn check_headers(&self, Parts { method, headers, .. }: &Parts) -> Result<(), String> {
         let is_read = method == Method::GET || method == Method::HEAD;
+        let has_repeated = headers.len() > headers.keys_len();
         for (name, value) in headers {
-            if !MEANINGFUL_HEADERS.iter().any(|start| name.as_str().starts_with(start)) {
+            if !is_meaningful(name.as_str().as_bytes()) {
                 continue;
             }
             // RFC 9110 lets a server ignore these on a read. Browsers send them for media, and caches add
@@ -200,7 +201,7 @@ impl Accepted {
             };
 
             let is_list = name == IF_MATCH || name == IF_NONE_MATCH;
-            if !is_list && headers.get_all(name).iter().count() > 1 {
+            if has_repeated && !is_list && headers.get_all(name).iter().count() > 1 {
                 return Err(format!("header `{name}`: send it once"));
             }
             if !allowed.is_empty() && !allowed.iter().any(|one| one.eq_ignore_ascii_case(value)) {
@@ -212,6 +213,12 @@ impl Accepted {
         }
         Ok(())
     }
+}
+
+fn is_meaningful(name: &[u8]) -> bool {
+    let mut starts = MEANINGFUL_HEADERS.iter().map(|start| start.as_bytes());
+    // The first letter saves most comparisons.
+    starts.any(|start| name.first() == start.first() && name.starts_with(start))
 }
 
 /// Refuses a body that is compressed, multipart, or in a character set other than UTF-8 or ASCII. Other media

@@ -9,7 +9,11 @@ use chinwag_proto::{
     storage::Key,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use std::{borrow::Cow, fmt, str::FromStr};
+use std::{
+    borrow::Cow,
+    fmt::{self, Write},
+    str::FromStr,
+};
 
 /// An ordered list: a map from places to elements.
 ///
@@ -76,6 +80,9 @@ type Step = (u32, RequestId);
 
 /// An element at either end of a list uses up one in this many of the free digits.
 const END_SHARE_DIVISOR: u32 = 1_024;
+
+/// The length of most places as text, in bytes.
+const TEXT_BYTES: usize = 128;
 
 impl Place {
     /// A lower bound for range scans, which sorts before the place of every element.
@@ -217,11 +224,14 @@ impl FromStr for Place {
 
 impl Serialize for Place {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if serializer.is_human_readable() {
-            serializer.collect_str(self)
-        } else {
-            (self.weight, &self.steps).serialize(serializer)
+        if !serializer.is_human_readable() {
+            return (self.weight, &self.steps).serialize(serializer);
         }
+
+        // With `collect_str`, JSON would search each number and each separator for escapes by itself.
+        let mut text = String::with_capacity(TEXT_BYTES);
+        write!(text, "{self}").expect("a string takes any text");
+        serializer.serialize_str(&text)
     }
 }
 

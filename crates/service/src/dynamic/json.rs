@@ -133,11 +133,14 @@ pub fn write_data(
     write_with(value, QuotingFormatter { is_in_string: false, typed })
 }
 
+/// The initial capacity for a text. Most responses of the HTTP API are shorter.
+const BUFFER_BYTES: usize = 512;
+
 fn write_with(
     value: &impl Serialize,
     format: QuotingFormatter,
 ) -> Result<Vec<u8>, serde_json::Error> {
-    let mut out = Vec::new();
+    let mut out = Vec::with_capacity(BUFFER_BYTES);
     value.serialize(&mut serde_json::Serializer::with_formatter(&mut out, format))?;
     Ok(out)
 }
