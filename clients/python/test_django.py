@@ -125,14 +125,8 @@ def members_clock() -> MembersClock:
     return cache.client._inner._session.servers.clock
 
 
-@contextmanager
-def counting_requests() -> Iterator[mock.Mock]:
-    """Counts the requests of calls. It allows no first tries, which a busy server may leave unanswered."""
-    with (
-        mock.patch("chinwag._requests.server_for_first_try", return_value=None),
-        mock.patch.object(Attempt, "send", autospec=True, side_effect=Attempt.send) as send,
-    ):
-        yield send
+def counting_requests() -> mock._patch:
+    return mock.patch.object(Attempt, "send", autospec=True, side_effect=Attempt.send)
 
 
 def name(request):

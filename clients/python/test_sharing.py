@@ -261,15 +261,6 @@ class FirstTryTests(ProxyTests):
         self.assertEqual((values, self.proxy.bodies("queries")), (["a", "b", "c"], [request]))
         self.assertEqual([user.session for user in users], ["token0", "token1"])
 
-    async def test_single_query_of_either_client_has_a_first_try(self) -> None:
-        self.answer_with_keys()
-        blocking = Client(self.proxy.url, session=self.client.session)
-
-        values = [await self.client.get("a"), await asyncio.to_thread(blocking.get, "b")]
-        values.append(await asyncio.to_thread(blocking.get, "blocked"))
-
-        self.assertEqual((values, self.paths()), (["a", "b", None], ["queries"] * 3 + ["query"]))
-
     async def test_some_queries_get_no_first_try(self) -> None:
         client = self.client
 
@@ -279,6 +270,7 @@ class FirstTryTests(ProxyTests):
             client.query({"keys": {"prefix": self.key}}),
             client.read(f"{self.key}{number}" for number in range(300)),
         )
+        await client.get("alone")
 
         self.assertEqual(set(self.paths()), {"query"})
 
@@ -359,9 +351,9 @@ class FirstTryTests(ProxyTests):
             return web.json_response([None]) if path == "queries" else None
 
         self.proxy.hook = say_nothing
-        await self.client.get("a")
+        await asyncio.gather(self.client.get("a"), self.client.get("b"))
 
-        self.assertEqual((self.paths(), heard[1]), (["queries", "query"], heard[0]))
+        self.assertEqual((self.paths(), heard[1]), (["queries", "query", "query"], heard[0]))
 
     async def test_slow_server_gets_no_query_twice(self) -> None:
         self.answer_with_keys()

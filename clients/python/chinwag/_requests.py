@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ._clock import monotonic
 from ._errors import LOCAL, TRANSIENT, Error, NotSent, classified, from_json, is_not_issued
-from ._first_try import begin_part, request_for, send_first_tries, server_for_first_try
 from ._process import process
 from ._raw_values import raw_value
 from ._servers import (
@@ -77,48 +76,27 @@ class Requests:
         # Only a query of a client sets these, and that has its own `Requests`.
         #: The start of the call, if that was before `send_with_retries`.
         self._began: float | None = None
-        #: The first try with which the next attempt goes on, and the server at which it makes a new one.
+        #: The first try with which the next attempt goes on.
         self._shared: SharedQuery | None = None
-        self._first_try_at: Server | None = None
 
     async def query(self, body: bytes, fresh: bool = False) -> Any:
         # We know no other query of another service.
         self._probe_query = self._probe_query or body
 
-        server = server_for_first_try(self.session, body) if self._pool is CALLS and not fresh else None
-        if not server:
-            headers = {"Chinwag-Fresh": "true"} if fresh else {}
+        sharing = self.transport.shared_queries if self._pool is CALLS and not fresh else None
+        if not (sharing and (shared := sharing.begin(self.session, body))):
+            headers = {"Chinwag-Fresh": "true"} if fresh else None
             return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers))
 
-        if (sharing := self.transport.shared_queries) and (
-            shared := sharing.begin(self.session, server, body)
-        ):
-            self._began = shared.began
-            try:
-                if len(self.session.seen) > TOKENS_MAX:
-                    await sharing.merge_tokens(shared, lambda: self.send_with_retries(Attempt.tokens))
-                if server is self.session.current and await sharing.ask(shared):
-                    self._shared = shared
-                    return shared.reply or await self.send_with_retries(lambda one: one.ask("query", body))
-            finally:
-                shared.leave()
-
-        self._first_try_at = server
-        return await self.send_with_retries(lambda attempt: self._ask_with_first_try(attempt, body))
-
-    async def _ask_with_first_try(self, attempt: "Attempt", body: bytes) -> Any:
-        """Makes a first try of its own within an attempt, so that it has the attempt's pool and watchdog."""
-        server, self._first_try_at = self._first_try_at, None
-        if server is attempt.server and (part := begin_part(self.session, [body])):
-            request = request_for(server, [part])
-            try:
-                [reply] = await send_first_tries(server, self.transport, request, [part], attempt)
-            finally:
-                attempt.may_be_stale = request.may_be_stale
-            if reply:
-                return reply
-
-        return await attempt.ask("query", body)
+        self._began = shared.began
+        try:
+            if len(self.session.seen) > TOKENS_MAX:
+                await sharing.merge_tokens(shared, lambda: self.send_with_retries(Attempt.tokens))
+            if shared.server is self.session.current and await sharing.ask(shared):
+                self._shared = shared
+            return shared.reply or await self.send_with_retries(lambda attempt: attempt.ask("query", body))
+        finally:
+            shared.leave()
 
     async def get_large(self, path: str, query: bytes, fresh: bool) -> Any:
         """Returns the text or the bytes at the `path` of a raw value, or otherwise the reply to `query`."""

@@ -14,7 +14,6 @@ _READ_BYTES, _BODY_READ_BYTES = 1 << 16, 1 << 20
 
 _VERSION = b"HTTP/1."
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
-_FIELD = re.compile(r"\n([^:\n]+):[ \t]*((?:.*[^ \t\r\n])?)")
 _CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,16})[ \t]*(;.*)?")
 
 
@@ -36,8 +35,11 @@ class Reader:
             head = self._read_head()
         self.status = int(head[9:12])
         #: The headers in lower case. The API has none whose value depends on its case.
-        self.headers: dict[str, str] = dict(_FIELD.findall(head))
+        self.headers: dict[str, str] = {}
         headers = self.headers
+        for line in head.split("\n")[1:]:
+            name, _, value = line.partition(":")
+            headers[name] = value.strip()
 
         self._is_last = head[7] != "1" or "close" in headers.get("connection", "")
         self._is_chunked = False

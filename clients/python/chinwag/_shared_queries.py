@@ -15,7 +15,7 @@ from typing import Any
 
 from ._clock import monotonic
 from ._errors import Error
-from ._first_try import PART_BYTES_MAX, Part, begin_part, request_for, send_first_tries
+from ._first_try import PART_BYTES_MAX, Part, begin_part, request_for, send_first_tries, server_for_first_try
 from ._servers import CALLS, Server
 from ._session import Session
 from ._transport import Expired, Flag, Limit, Timer, Transport
@@ -103,7 +103,11 @@ class SharedQueries:
         #: The end of each merge of tokens that is in progress.
         self._merges: dict[Session, Flag] = {}
 
-    def begin(self, session: Session, server: Server, body: bytes) -> SharedQuery | None:
+    def begin(self, session: Session, body: bytes) -> SharedQuery | None:
+        """Returns `None` if the query needs an ordinary call."""
+        if not (server := server_for_first_try(session, body)):
+            return None
+
         query = SharedQuery(session, server, body, self.loop.create_future())
         return query if query.share >= _SHARE_MIN else None
 
@@ -119,7 +123,10 @@ class SharedQueries:
             self._merges.pop(query.session).set()
 
     async def ask(self, query: SharedQuery) -> bool:
-        """Returns `True` when the caller goes on, or `False` if no other query shares a request with it."""
+        """Returns `True` when the caller goes on, or `False` if no other query shares a request with it.
+
+        The ordinary call of a single query costs no more, and never needs a second request.
+        """
         if not (queue := self.queues.get(query.server)):
             queue = self.queues[query.server] = _Queue(self, query.server)
         queue.unsent.append(query)

@@ -46,4 +46,7 @@ def _split(token: str) -> tuple[int, tuple[str, ...]]:
 
 
 def _decode(varint: str) -> int:
-    return sum((byte & 0x7F) << 7 * at for at, byte in enumerate(bytes.fromhex(varint)))
+    number = 0
+    for byte in reversed(bytes.fromhex(varint)):
+        number = number << 7 | byte & 0x7F
+    return number

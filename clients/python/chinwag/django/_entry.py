@@ -233,6 +233,12 @@ class Entry:
 
         Its deadline is 0 if no value is left.
         """
+        # Most entries are one value that nobody has incremented or deleted.
+        first, *others = self._records
+        has_history = first.runs or first.cleared or first.deleted.covers(first.written)
+        if first.deadline and not (others or increments or self._progress or has_history):
+            return first
+
         deleted = functools.reduce(Deleted.union, (record.deleted for record in self._records))
         values = [
             record for record in self._records if record.deadline and not deleted.covers(record.written)
