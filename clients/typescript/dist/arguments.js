@@ -83,7 +83,7 @@ export function isPlainObject(value) {
     if (typeof value !== "object" || value === null)
         return false;
     const prototype = Object.getPrototypeOf(value);
-    return prototype === null || Object.getPrototypeOf(prototype) === null;
+    return prototype === Object.prototype || prototype === null || Object.getPrototypeOf(prototype) === null;
 }
 export function invalid(name, value, expected) {
     return new TypeError(`${name} is ${describe(value)}, but must be ${expected}`);

@@ -67,12 +67,12 @@ export class Client {
         return next === undefined ? answer : { ...answer, next };
     }
     /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
-    async get(key, options = {}) {
+    async get(key, options) {
         const query = { get: checkText(key, "key") };
         const session = this.#session;
         const { largeKeys } = session.cluster;
         const path = largeKeys.pathOf(key);
-        const value = path && !checkOptions(options, "fresh").fresh
+        const value = path && !isFresh(options)
             ? await getLarge(session, toJson(query), path)
             : decodeGet((await this.#ask(query, options)).answer);
         largeKeys.onValue(key, value);
@@ -370,8 +370,8 @@ export class Client {
         this.#lastSession = this.#lastSession.latest();
         return this.#lastSession;
     }
-    #ask(query, options = {}) {
-        const { fresh } = checkOptions(options, "fresh");
+    #ask(query, options) {
+        const fresh = isFresh(options);
         const body = toJson(query);
         if (fresh)
             return sendQuery(this.#session, body, { purpose: "ordered requests", fresh });
@@ -432,6 +432,9 @@ export class Client {
             return matching;
         throw wrongType(key, type);
     }
+}
+function isFresh(options) {
+    return options !== undefined && checkOptions(options, "fresh").fresh === true;
 }
 function wrongType(key, type) {
     return new ChinwagError("wrong_type", `the value of ${toJson(key)} is no ${type}: read it with get`);

@@ -28,17 +28,23 @@ export class FirstTries {
     #server;
     /** The queries of this turn. */
     #waiting = new Map();
-    #pausedUntil = -Infinity;
+    #pausedUntil;
     /** The time of the last response with answers. */
     #answeredAt = -Infinity;
     constructor(cluster, server) {
         this.#cluster = cluster;
         this.#server = server;
     }
+    get #isPaused() {
+        // Each query asks this, and reading the clock would be a tenth of its cost.
+        if (this.#pausedUntil !== undefined && now() >= this.#pausedUntil)
+            this.#pausedUntil = undefined;
+        return this.#pausedUntil !== undefined;
+    }
     /** Tells whether a session's call needs no more than one request here, as far as the client knows. */
     suits(session) {
         const server = this.#server;
-        if (session.server !== server || session.loss || now() < this.#pausedUntil)
+        if (session.server !== server || session.loss || this.#isPaused)
             return false;
         const hasTime = session.timeoutPerServerMs >= SHARE_MS_MIN && server.roundTripMs < PATIENCE_MS / 2;
         return hasTime && !server.isSlow && !server.isLagging && !server.isSilent && !server.isDown;
@@ -50,12 +56,19 @@ export class FirstTries {
             void endOfTurn().then(() => this.#flush(began));
         }
         const queries = this.#waiting.get(session) ?? [];
-        this.#waiting.set(session, queries);
+        if (!queries.length)
+            this.#waiting.set(session, queries);
         return new Promise((settle, reject) => queries.push({ body, settle, reject }));
     }
     #flush(began) {
         const waiting = this.#waiting;
         this.#waiting = new Map();
+        // The ordinary call of a single query costs about as much, and never needs a second request.
+        const [first] = waiting.values();
+        if (waiting.size === 1 && first.length === 1) {
+            giveUp(first);
+            return;
+        }
         for (const [session, queries] of waiting) {
             // A further round trip is worth its time only if it saves many requests.
             if (hasUsableTokens(session) || queries.length < QUERIES_MAX || !session.cluster.isStore)
@@ -102,7 +115,6 @@ export class FirstTries {
             }
         }
         for (const request of requests) {
-            // The ordinary call of a single query costs about as much, and never needs a second request.
             if (request.count > 1)
                 void this.#try(request, began);
             else
@@ -125,7 +137,7 @@ export class FirstTries {
             const pool = this.#server.pool("first tries");
             if (!pool.tryReserve(scope))
                 await pool.wait(scope, { began, deadline });
-            if (scope.isClosed || now() >= deadline || now() < this.#pausedUntil)
+            if (scope.isClosed || now() >= deadline || this.#isPaused)
                 return;
             this.#closeIfUnanswered(scope);
             await this.#exchange(request, scope);
@@ -192,14 +204,16 @@ export class FirstTries {
             return false;
         session.adopt(token, tokens);
         session.onSuccess(this.#server);
-        for (const [index, { settle }] of queries.entries()) {
+        queries.forEach((query, index) => {
             const answer = answers[index] ?? null;
-            settle(answer === null ? undefined : { answer, context });
-        }
+            query.settle(answer === null ? undefined : { answer, context });
+        });
+        // Settling a promise again is slow.
+        queries.length = 0;
         return true;
     }
     #pause(ms) {
-        this.#pausedUntil = Math.max(this.#pausedUntil, now() + ms);
+        this.#pausedUntil = Math.max(this.#pausedUntil ?? 0, now() + ms);
     }
 }
 /** The queries for one request to `/v1/queries`. */

@@ -7,7 +7,7 @@ const DEPTH_MAX = 128;
  * and a Uint8Array in the property `bytes` becomes Base64.
  */
 export function toJson(request) {
-    return encode(request, "", 0);
+    return JSON.stringify(encodable(request, "", 0));
 }
 /** Returns the parsed text without checking its type, or null if it is not JSON. */
 export function parseJson(text) {
@@ -18,34 +18,39 @@ export function parseJson(text) {
         return null;
     }
 }
-function encode(value, property, depth) {
+/** Checks a value, and returns it in the form for `JSON.stringify`. Copies an object only if necessary. */
+function encodable(value, property, depth) {
     if (depth > DEPTH_MAX) {
         throw new TypeError(`${placeOf(property)} must be nested at most ${DEPTH_MAX} levels deep`);
     }
-    if (typeof value === "string") {
-        // Only an error needs the name of the place.
-        return JSON.stringify(value.isWellFormed() ? value : checkText(value, placeOf(property)));
-    }
+    // Only an error needs the name of the place.
+    if (typeof value === "string")
+        return value.isWellFormed() ? value : checkText(value, placeOf(property));
     if (typeof value === "number" && Math.abs(value) <= Number.MAX_SAFE_INTEGER)
-        return String(value);
-    if (typeof value === "bigint" || typeof value === "boolean" || value === null)
-        return String(value);
+        return value;
+    if (typeof value === "boolean" || value === null)
+        return value;
+    if (typeof value === "bigint")
+        return JSON.rawJSON(String(value));
     if (value instanceof Uint8Array && property === "bytes")
-        return `"${value.toBase64()}"`;
-    // Appending copies nothing, whereas `join` would copy a large value once for each level around it.
-    let members = "";
+        return value.toBase64();
     if (Array.isArray(value)) {
+        const elements = [];
         for (let index = 0; index < value.length; index++) {
-            members += `${members && ","}${encode(value[index], index, depth + 1)}`;
+            elements.push(encodable(value[index], index, depth + 1));
         }
-        return `[${members}]`;
+        return elements;
     }
     if (isPlainObject(value)) {
+        // The copy lacks a hidden method that would replace the object.
+        let fields = "toJSON" in value ? { ...value } : value;
         for (const name of Object.keys(value)) {
-            checkText(name, "the name of a property");
-            members += `${members && ","}${JSON.stringify(name)}:${encode(value[name], name, depth + 1)}`;
+            const given = value[checkText(name, "the name of a property")];
+            const wanted = encodable(given, name, depth + 1);
+            if (wanted !== given)
+                fields = { ...fields, [name]: wanted };
         }
-        return `{${members}}`;
+        return fields;
     }
     const expected = "JSON, a BigInt for a number from 2^53, or { bytes } for a Uint8Array";
     throw invalid(placeOf(property), value, expected);

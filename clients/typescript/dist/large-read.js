@@ -10,11 +10,13 @@ export class LargeKeys {
     /** The path of each key whose last `get` has found a large value. The least recent one is first. */
     #paths = new Map();
     pathOf(key) {
-        return this.#paths.get(key);
+        // Most programs have no large value, and need not hash their keys.
+        return this.#paths.size ? this.#paths.get(key) : undefined;
     }
     /** Notes the result of a `get`. */
     onValue(key, value) {
-        this.#paths.delete(key);
+        if (this.#paths.size)
+            this.#paths.delete(key);
         const length = (value?.text ?? value?.bytes)?.length ?? 0;
         const path = length >= LENGTH_MIN && pathOf(key);
         if (!path)

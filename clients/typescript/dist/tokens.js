@@ -39,5 +39,10 @@ function digitsOf(token, index) {
     return [];
 }
 function byteAt(token, at) {
-    return Number.parseInt(token.slice(at, at + 2), 16);
+    return 16 * digitAt(token, at) + digitAt(token, at + 1);
+}
+/** Reads a hexadecimal digit. Each response needs a dozen, and `parseInt` would need a text for each. */
+function digitAt(token, at) {
+    const code = token.charCodeAt(at);
+    return (code & 0xf) + (code > 0x39 ? 9 : 0);
 }

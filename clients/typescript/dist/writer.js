@@ -8,8 +8,9 @@ import { now } from "./time.js";
 import { sendUpdate } from "./update.js";
 import { WriteGroups } from "./write-groups.js";
 export class Writer {
-    /** The last unfinished write of each part of each key. The part `null` is the whole key. */
+    /** The last unfinished write of each whole key, and the later ones of each of its parts. */
     #keys = new Map();
+    #parts = new Map();
     /** The unfinished deletions by prefix. */
     #deletions = new Map();
     #groups = new WriteGroups();
@@ -52,15 +53,13 @@ export class Writer {
     }
     #predecessors({ targets, deletedPrefixes }) {
         const hasDeletions = deletedPrefixes.length > 0 || this.#deletions.size > 0;
-        if (!hasDeletions && !targets.some(({ key }) => this.#keys.has(key)))
+        if (!hasDeletions && !targets.some(({ key }) => this.#keys.has(key) || this.#parts.has(key)))
             return [];
         const earlier = new Set();
         const addWritesOf = (key, part) => {
-            const writes = this.#keys.get(key);
-            if (!writes)
-                return;
-            const overlapping = part === null ? writes.values() : [writes.get(part), writes.get(null)];
-            for (const write of overlapping) {
+            const parts = this.#parts.get(key);
+            const ofParts = part === null ? (parts?.values() ?? []) : [parts?.get(part)];
+            for (const write of [this.#keys.get(key), ...ofParts]) {
                 if (write !== undefined)
                     earlier.add(write);
             }
@@ -73,7 +72,7 @@ export class Writer {
             }
         }
         for (const prefix of deletedPrefixes) {
-            for (const key of this.#keys.keys()) {
+            for (const key of [...this.#keys.keys(), ...this.#parts.keys()]) {
                 if (key.startsWith(prefix))
                     addWritesOf(key, null);
             }
@@ -82,24 +81,32 @@ export class Writer {
     }
     #remember(write, { targets, deletedPrefixes }) {
         for (const { key, part } of targets) {
-            const writes = this.#keys.get(key) ?? new Map();
-            // A write of the whole key follows those of all parts, so later writes need to wait only for it.
-            if (part === null)
-                writes.clear();
-            writes.set(part, write);
-            this.#keys.set(key, writes);
+            if (part === null) {
+                // A write of the whole key follows those of all parts, so later writes need to wait only for it.
+                this.#parts.delete(key);
+                this.#keys.set(key, write);
+            }
+            else {
+                if (!this.#parts.has(key))
+                    this.#parts.set(key, new Map());
+                this.#parts.get(key)?.set(part, write);
+            }
         }
         if (deletedPrefixes.length)
             this.#deletions.set(write, deletedPrefixes);
     }
     #forget(write, { targets }) {
         for (const { key, part } of targets) {
-            const writes = this.#keys.get(key);
-            if (writes?.get(part) !== write)
-                continue;
-            writes.delete(part);
-            if (!writes.size)
-                this.#keys.delete(key);
+            const parts = this.#parts.get(key);
+            if (part === null) {
+                if (this.#keys.get(key) === write)
+                    this.#keys.delete(key);
+            }
+            else if (parts?.get(part) === write) {
+                parts.delete(part);
+                if (!parts.size)
+                    this.#parts.delete(key);
+            }
         }
         this.#deletions.delete(write);
     }

@@ -138,14 +138,14 @@ export class Client {
   }
 
   /** Returns the value of a key, if it has one. Of concurrent values, all replicas choose the same one. */
-  async get(key: string, options: ReadOptions = {}): Promise<Value | undefined> {
+  async get(key: string, options?: ReadOptions): Promise<Value | undefined> {
     const query = { get: checkText(key, "key") };
     const session = this.#session;
     const { largeKeys } = session.cluster;
 
     const path = largeKeys.pathOf(key);
     const value =
-      path && !checkOptions(options, "fresh").fresh
+      path && !isFresh(options)
         ? await getLarge(session, toJson(query), path)
         : decodeGet((await this.#ask<GetAnswer>(query, options)).answer);
     largeKeys.onValue(key, value);
@@ -517,8 +517,8 @@ export class Client {
     return this.#lastSession;
   }
 
-  #ask<Answer>(query: unknown, options: ReadOptions = {}): Promise<QueryResult<Answer>> {
-    const { fresh } = checkOptions(options, "fresh");
+  #ask<Answer>(query: unknown, options?: ReadOptions): Promise<QueryResult<Answer>> {
+    const fresh = isFresh(options);
     const body = toJson(query);
     if (fresh) return sendQuery(this.#session, body, { purpose: "ordered requests", fresh });
     return shareQuery(this.#session, body);
@@ -589,6 +589,10 @@ export class Client {
     if (matching.length || !values.length) return matching;
     throw wrongType(key, type);
   }
+}
+
+function isFresh(options: ReadOptions | undefined): boolean {
+  return options !== undefined && checkOptions(options, "fresh").fresh === true;
 }
 
 function wrongType(key: string, type: string): ChinwagError {

@@ -15,12 +15,13 @@ export class LargeKeys {
   readonly #paths = new Map<string, string>();
 
   pathOf(key: string): string | undefined {
-    return this.#paths.get(key);
+    // Most programs have no large value, and need not hash their keys.
+    return this.#paths.size ? this.#paths.get(key) : undefined;
   }
 
   /** Notes the result of a `get`. */
   onValue(key: string, value: Value | undefined): void {
-    this.#paths.delete(key);
+    if (this.#paths.size) this.#paths.delete(key);
     const length = (value?.text ?? value?.bytes)?.length ?? 0;
     const path = length >= LENGTH_MIN && pathOf(key);
     if (!path) return;

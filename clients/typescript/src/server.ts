@@ -107,7 +107,7 @@ export class Server {
    * A server that refuses connections is not silent, because trying it costs no time.
    */
   get isSilent(): boolean {
-    return now() >= this.#pingedSince + STALL_TIMEOUT_MS;
+    return this.#pingedSince < Infinity && now() >= this.#pingedSince + STALL_TIMEOUT_MS;
   }
 
   /** Whether the server has been unreachable for longer than a short pause or restart. */
@@ -193,7 +193,7 @@ export class Server {
 
   onCompletion(sentAt: number): void {
     this.#completedAt = now();
-    this.#busyUntil = Math.max(this.#busyUntil, now() + 2 * (now() - sentAt));
+    this.#busyUntil = Math.max(this.#busyUntil, this.#completedAt + 2 * (this.#completedAt - sentAt));
   }
 
   onFailure(): void {

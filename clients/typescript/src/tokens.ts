@@ -52,5 +52,11 @@ function digitsOf(token: string, index: number): number[] {
 }
 
 function byteAt(token: string, at: number): number {
-  return Number.parseInt(token.slice(at, at + 2), 16);
+  return 16 * digitAt(token, at) + digitAt(token, at + 1);
+}
+
+/** Reads a hexadecimal digit. Each response needs a dozen, and `parseInt` would need a text for each. */
+function digitAt(token: string, at: number): number {
+  const code = token.charCodeAt(at);
+  return (code & 0xf) + (code > 0x39 ? 9 : 0);
 }

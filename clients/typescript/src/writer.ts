@@ -18,8 +18,9 @@ type PendingWrite = Promise<unknown>;
 type Send = (options: UpdateOptions) => Promise<Receipt>;
 
 export class Writer {
-  /** The last unfinished write of each part of each key. The part `null` is the whole key. */
-  readonly #keys = new Map<string, Map<unknown, PendingWrite>>();
+  /** The last unfinished write of each whole key, and the later ones of each of its parts. */
+  readonly #keys = new Map<string, PendingWrite>();
+  readonly #parts = new Map<string, Map<unknown, PendingWrite>>();
   /** The unfinished deletions by prefix. */
   readonly #deletions = new Map<PendingWrite, string[]>();
   readonly #groups = new WriteGroups();
@@ -71,15 +72,13 @@ export class Writer {
 
   #predecessors({ targets, deletedPrefixes }: Summary): PendingWrite[] {
     const hasDeletions = deletedPrefixes.length > 0 || this.#deletions.size > 0;
-    if (!hasDeletions && !targets.some(({ key }) => this.#keys.has(key))) return [];
+    if (!hasDeletions && !targets.some(({ key }) => this.#keys.has(key) || this.#parts.has(key))) return [];
 
     const earlier = new Set<PendingWrite>();
     const addWritesOf = (key: string, part: unknown) => {
-      const writes = this.#keys.get(key);
-      if (!writes) return;
-
-      const overlapping = part === null ? writes.values() : [writes.get(part), writes.get(null)];
-      for (const write of overlapping) {
+      const parts = this.#parts.get(key);
+      const ofParts = part === null ? (parts?.values() ?? []) : [parts?.get(part)];
+      for (const write of [this.#keys.get(key), ...ofParts]) {
         if (write !== undefined) earlier.add(write);
       }
     };
@@ -92,7 +91,7 @@ export class Writer {
     }
 
     for (const prefix of deletedPrefixes) {
-      for (const key of this.#keys.keys()) {
+      for (const key of [...this.#keys.keys(), ...this.#parts.keys()]) {
         if (key.startsWith(prefix)) addWritesOf(key, null);
       }
     }
@@ -101,11 +100,14 @@ export class Writer {
 
   #remember(write: PendingWrite, { targets, deletedPrefixes }: Summary): void {
     for (const { key, part } of targets) {
-      const writes = this.#keys.get(key) ?? new Map<unknown, PendingWrite>();
-      // A write of the whole key follows those of all parts, so later writes need to wait only for it.
-      if (part === null) writes.clear();
-      writes.set(part, write);
-      this.#keys.set(key, writes);
+      if (part === null) {
+        // A write of the whole key follows those of all parts, so later writes need to wait only for it.
+        this.#parts.delete(key);
+        this.#keys.set(key, write);
+      } else {
+        if (!this.#parts.has(key)) this.#parts.set(key, new Map());
+        this.#parts.get(key)?.set(part, write);
+      }
     }
 
     if (deletedPrefixes.length) this.#deletions.set(write, deletedPrefixes);
@@ -113,11 +115,13 @@ export class Writer {
 
   #forget(write: PendingWrite, { targets }: Summary): void {
     for (const { key, part } of targets) {
-      const writes = this.#keys.get(key);
-      if (writes?.get(part) !== write) continue;
-
-      writes.delete(part);
-      if (!writes.size) this.#keys.delete(key);
+      const parts = this.#parts.get(key);
+      if (part === null) {
+        if (this.#keys.get(key) === write) this.#keys.delete(key);
+      } else if (parts?.get(part) === write) {
+        parts.delete(part);
+        if (!parts.size) this.#parts.delete(key);
+      }
     }
 
     this.#deletions.delete(write);
