@@ -181,13 +181,14 @@ mod tests {
     use crate::{
         replica::{
             Input,
+            audit::Audits,
             fixtures::{MEMBERS, MS, PEER, SECOND, TestStorage, address, config, total, update},
         },
         wire::Claim,
     };
     use chinwag_proto::{
         causal::ReplicaId,
-        membership::{ClusterSecret, Timeline},
+        membership::{ClusterSecret, GAP_NUMBERS, Timeline},
     };
     use chinwag_service::demos::Counter;
     use std::assert_matches;
@@ -246,6 +247,30 @@ mod tests {
 
         assert_eq!(found, [None, None, Some(1)]);
         assert!(!host.needs_commit() && host.state().causal.waiting.is_empty());
+    }
+
+    /// The token's update may have been lost with a removed member, whose numbers continue far above it.
+    #[test]
+    fn token_from_before_a_gap_gets_nothing() {
+        let mut host = host();
+        let codec = *host.cx.outbox.codec();
+        let tokens = [SessionToken::from_claims(codec.cluster, &[own_update().signed(secret())])];
+
+        let is_verified = [2, GAP_NUMBERS + 2].map(|count| {
+            let value_ts = MEMBERS.zero().with(ReplicaId(0), count);
+            host.local_tokens.verify(codec, &tokens, &value_ts).is_some()
+        });
+
+        assert_eq!(is_verified, [true, false]);
+    }
+
+    #[test]
+    fn outvoted_member_answers_nothing() {
+        let mut host = host();
+
+        host.audits = Audits::new(&config(), MS, &[PEER]);
+
+        assert_eq!((answer(&mut host, MS, own_update()), host.needs_commit()), (None, false));
     }
 
     #[test]

@@ -518,7 +518,9 @@ mod tests {
     #[tokio::test]
     async fn answers_of_first_tries_are_charged() {
         let (_cluster, api, token) = member_with_api(&"v".repeat(BODY_BYTES_FREE));
-        let _held = api.sessions.response_memory().try_acquire("", 96 << 20).unwrap();
+        // There is room for the response, but not for the answer beside it.
+        let room = 3 * BODY_BYTES_FREE / 2;
+        let _held = api.sessions.response_memory().try_acquire("", (96 << 20) - room).unwrap();
         let queries = json!([[token, [{ "get": "a" }]]]).to_string();
 
         loop {

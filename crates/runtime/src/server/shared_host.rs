@@ -296,7 +296,12 @@ mod tests {
     };
     use chinwag_proto::{causal::ReplicaId, membership::Membership, node::ReplicaNode};
     use chinwag_service::demos::Counter;
-    use std::{pin::pin, task::Context, thread};
+    use std::{
+        pin::pin,
+        sync::atomic::{AtomicBool, Ordering},
+        task::{Context, Wake},
+        thread,
+    };
     use tokio::runtime::{Builder, Runtime};
 
     fn share() -> (Arc<SharedHost>, HeldHost<'static>) {
@@ -328,6 +333,38 @@ mod tests {
         });
 
         assert_eq!(is_job, [true, false]);
+    }
+
+    #[test]
+    fn nobody_borrows_what_the_event_loop_wants() {
+        let (shared, mut held) = share();
+
+        let (is_job, _) = held.lend_during(|| {
+            shared.lock().is_wanted = true;
+            runtime(2).block_on(async { abandon(&shared, |_| {}) })
+        });
+
+        assert!(is_job);
+    }
+
+    #[derive(Default)]
+    struct IsWoken(AtomicBool);
+
+    impl Wake for IsWoken {
+        fn wake(self: Arc<Self>) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[tokio::test]
+    async fn job_wakes_a_waiting_event_loop() {
+        let (shared, mut held) = share();
+        let is_woken = Arc::<IsWoken>::default();
+        shared.lock().event_loop = Some(Waker::from(Arc::clone(&is_woken)));
+
+        held.lend_during(|| abandon(&shared, |_| {}));
+
+        assert!(is_woken.0.load(Ordering::Relaxed));
     }
 
     #[tokio::test]

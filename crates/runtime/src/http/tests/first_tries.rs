@@ -148,10 +148,12 @@ fn ordinary_reads_with_a_token_are_answered_at_once() {
     };
 
     let session = ("Chinwag-Session", &*put.session);
+    let burst = format!("chinwag-api-burst={}", put.session);
     for (what, body) in [("GET kv/a", ""), ("GET kv", ""), ("POST query", r#"{"get":"a"}"#)] {
         wait_until(what, || is_at_once(what, &[session], body));
         wait_until(what, || is_at_once(what, &[("Cookie", &put.cookies[0])], body));
         assert!(!is_at_once(what, &[], body), "{what} must catch up");
+        assert!(!is_at_once(what, &[("Cookie", &burst)], body), "{what} may lack a token");
         assert!(!is_at_once(what, &[session, ("Chinwag-Fresh", "true")], body), "{what}");
     }
 }
