@@ -709,6 +709,13 @@ class CacheTests(SimpleTestCase):
         with mock.patch("chinwag.Client.add", side_effect=[lost, None]):
             self.assertRaises(chinwag.SessionLost, cache.count, "hits", 1)
 
+    def test_latest_of_concurrent_values_wins(self) -> None:
+        with partition():
+            caches["there"].set("price", "old")
+            cache.set("price", "new")
+
+        self.assertEqual([caches[alias].get("price") for alias in ("default", "there")], ["new", "new"])
+
     def test_touch_hides_no_concurrent_write(self):
         cache.set_many({"price": "old", "hits": 0})
         cache.incr("hits")

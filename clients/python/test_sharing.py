@@ -158,6 +158,25 @@ class WriteGroupTests(ProxyTests):
             {"batch": {"conditions": [], "changes": [{"delete": "-"}] * 2}}, self.proxy.bodies("update")
         )
 
+    async def test_expiring_writes_share_no_batch_with_lasting_ones(self) -> None:
+        await asyncio.gather(*self.start_puts(), *(self.client.put(self.key, "", ttl=600) for _ in range(2)))
+
+        lengths = [len(update["batch"]["changes"]) for update in self.proxy.bodies("update")]
+        self.assertEqual(sorted(lengths), [2, 10])
+
+    async def test_retry_keeps_the_write_of_a_cancelled_caller(self) -> None:
+        """Another batch would be another update, and both could take effect."""
+        first, *others = self.start_puts()
+
+        async def cancel_and_fail(path: str, _: bytes) -> web.Response | None:
+            return web.Response(status=502) if path == "update" and first.cancel() else None
+
+        self.proxy.hook = cancel_and_fail
+        await asyncio.gather(*others)
+
+        sent, retry = self.proxy.bodies("update")
+        self.assertEqual(retry, sent)
+
     async def test_group_in_doubt_is_not_divided(self) -> None:
         responses = [web.Response(status=502), refusal(403, "forbidden")]
 
@@ -319,6 +338,41 @@ class FirstTryTests(ProxyTests):
 
         self.assertEqual(await asyncio.gather(*self.start_gets(client)), [None] * 10)
 
+    async def test_answer_keeps_the_token_of_a_concurrent_write(self) -> None:
+        self.answer_with_keys()
+        answer, before, written = self.proxy.hook, self.client.session, []
+
+        async def write_and_answer(path: str, body: bytes) -> web.Response | None:
+            if path == "queries":
+                await self.client.delete(self.key)
+                written.append(self.client.session)
+            return answer and await answer(path, body)
+
+        self.proxy.hook = write_and_answer
+        await asyncio.gather(*self.start_gets(self.client))
+
+        self.assertEqual(set(self.client.session.split(",")), {before, *written})
+
+    async def test_session_takes_no_answer_from_another_timeline(self) -> None:
+        client = AsyncClient([self.proxy.url, URL], session=self.client.session, timeout=600)
+        restored = [f"cw10{'00' * 32}0701", "0", [{"value": {"text": "restored"}}] * 10]
+
+        async def answer(path: str, _: bytes) -> web.Response | None:
+            return web.json_response([restored]) if path == "queries" else None
+
+        self.proxy.hook = answer
+
+        self.assertEqual(await asyncio.gather(*self.start_gets(client)), [None] * 10)
+
+    async def test_cancelled_first_caller_strands_no_other(self) -> None:
+        self.answer_with_keys()
+        first, *others = self.start_gets(self.client)
+
+        await asyncio.sleep(0)
+        first.cancel()
+
+        self.assertEqual(await asyncio.gather(*others), self.keys[1:])
+
     async def test_queries_that_a_server_has_not_reached_share_the_next_request(self) -> None:
         self.answer_with_keys(count=4)
 
@@ -442,6 +496,19 @@ class LargeValueTests(ProxyTests):
             entry = await client.lookup(key)
             self.assertEqual((entry.values, entry.ttl), ([value], ttl))
             requests()
+
+    async def test_raw_read_advances_the_session_and_can_be_fresh(self) -> None:
+        reader, key = await self.direct_client(), self.keys[0]
+        await reader.put(key, self.TEXT)
+        before = reader.session
+        await self.client.put(key, self.BYTES)
+
+        with mock.patch.object(Server, "exchange", autospec=True, side_effect=Server.exchange) as send:
+            await reader.get(key, fresh=True)
+
+        requests: list[Request] = [call.args[2] for call in send.call_args_list]
+        fresh = {one.headers.get("Chinwag-Fresh") for one in requests if "/kv/" in one.target}
+        self.assertEqual((fresh, before in reader.session), ({"true"}, False))
 
     async def test_proxy_gets_no_request_that_it_would_repeat_or_change(self) -> None:
         keys = [self.key + end for end in ("a/../b", "a//b", "a/", "a%2Fb", "a?b", "x" * 400, "plain")]

@@ -348,6 +348,39 @@ test("a read without JSON needs a direct connection, and a large result", LIMIT,
   assert.deepEqual(found, [json, json, direct, json, `${direct} ${json}`]);
 });
 
+test("a read without JSON sends and advances its session", LIMIT, async (context) => {
+  let last: IncomingMessage | undefined;
+  const server = createServer((request, response) => {
+    last = request;
+    const isRaw = request.url?.startsWith("/v1/kv/");
+    const body = isRaw ? LARGE : JSON.stringify({ answer: { value: { text: LARGE } } });
+    response.setHeader("Chinwag-Session", isRaw ? "after" : "before").end(body);
+  });
+  context.after(() => server.close().closeAllConnections());
+  await once(server.listen(0, "127.0.0.1"), "listening");
+  const client = new Client(`http://127.0.0.1:${(server.address() as AddressInfo).port}`);
+  await client.get("key");
+  while (!last?.headers["chinwag-checked"]) await client.put("other", "");
+
+  await client.get("key");
+
+  assert.deepEqual([last.headers["chinwag-session"], client.session], ["before", "after"]);
+});
+
+test("a large write keeps its place among those of its key", LIMIT, async (context) => {
+  const server = await FakeServer.start(context);
+  const client = new Client(server.url);
+  const writes = [client.put("key", "slow"), client.put("key", LARGE)];
+  await server.until(() => server.held.length > 0);
+
+  await client.put("other", "");
+  const whileHeld = keysWrittenAt(server);
+  server.resume();
+  await Promise.all(writes);
+
+  assert.deepEqual(whileHeld, ["key", "other"]);
+});
+
 test("a write without JSON is retried as the same update", LIMIT, async (context) => {
   const server = await FakeServer.start(context);
   const client = await directClient(server);
@@ -519,6 +552,18 @@ test("a first try has the tokens from the end of its turn", LIMIT, async (contex
   assert.deepEqual(server.firstTries, [[["token", [{ get: "early" }, { get: "key" }]]]]);
 });
 
+test("a first answer keeps the token of a concurrent write", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+  server.onFirstTries = async (...request) => {
+    await client.put("key", "value");
+    answerAtOnce(...request);
+  };
+
+  await getAll(client, "a", "b");
+
+  assert.equal(client.session, "token,after own");
+});
+
 /** Express would otherwise not notice that its machine has slept. */
 test("first tries correct the members' time", LIMIT, async (context) => {
   const { client } = await startSharing(context);
@@ -552,6 +597,26 @@ test("a server without first tries is not asked again for long", LIMIT, async (c
       assert.deepEqual(texts, ["ordinary", "ordinary", "ordinary", "ordinary", "a", "b"]);
     });
   }
+});
+
+test("a broken connection pauses the first tries", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+  server.onFirstTries = (_, response) => response.destroy();
+
+  const texts = [...(await getAll(client, "a", "b")), ...(await getAll(client, "a", "b"))];
+
+  assert.deepEqual([texts, server.firstTries.length], [Array(4).fill("ordinary"), 1]);
+});
+
+test("a slow server gets no first try", LIMIT, async (context) => {
+  const { server, second, client } = await startSharing(context);
+  second.isSilent = true;
+  server.onFirstTries = (sessions, response) =>
+    answerAtOnce(sessions, response.setHeader("Chinwag-Slow", "true"));
+
+  const texts = [...(await getAll(client, "a", "b")), ...(await getAll(client, "a", "b"))];
+
+  assert.deepEqual(texts, ["a", "b", "ordinary", "ordinary"]);
 });
 
 test("a first try does not delay leaving a silent server", LIMIT, async (context) => {

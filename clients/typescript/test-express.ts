@@ -510,6 +510,16 @@ test("only a fresh time from a member sets the clock", () => {
   assert.deepEqual(states, [...Array(4).fill([7_000, false]), [7_000, true]]);
 });
 
+test("the time in a token follows its timeline and its period", () => {
+  const clock = Reflect.get(new Client(urls[0]), "clock");
+  // Three varints come between the signature and the time.
+  const token = tokenAt(9_000, "f5").replace("00".repeat(32), (signature) => `${signature}87010203`);
+
+  clock.onToken(token, 2_000, 2_000, true);
+
+  assert.equal(clock.offsetMs, 7_000);
+});
+
 test("the own clock of a gateway ends no session", async ({ mock }) => {
   const client = new Client(urls[0]);
   const [page, ann] = [await site(client), {}];

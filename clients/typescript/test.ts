@@ -59,6 +59,11 @@ assert.deepEqual(
 );
 await assert.rejects(client.getCounter("js/sum"), RangeError);
 
+// Encoding does not change the caller's objects.
+const addition = { key: "js/unchanged", amount: 1n };
+await client.update({ add: addition });
+assert.equal(addition.amount, 1n);
+
 // A view writes only its own bytes. They are encoded in chunks, and none is lost at their borders.
 for (const length of [0, 8191, 8192, 8193, 1 << 20]) {
   const bytes = Uint8Array.from({ length: length + 2 }, (_, index) => index % 251).subarray(1, -1);
