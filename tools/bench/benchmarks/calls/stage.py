@@ -34,6 +34,7 @@ BATCH_CHANGES_MAX = 1000
 COUNT_FACTORS = {"command": 0.05, "Rust": 4}
 # The servers count as idle after this time with little work.
 QUIET_S = 0.04
+SINGLE_WARM_UPS_MAX = 5000
 
 
 class Cost(NamedTuple):
@@ -132,8 +133,11 @@ class Stage:
         count, node = 100 * self.calls, "JavaScript"
         ours = [call("put", f"k{n}", "x") + call("get", f"k{n}") * 2 for n in range(count)]
         theirs = [call("SET", f"k{n}", "x") + call("GET", f"k{n}") * 2 for n in range(count)]
-        self.clients[node].run(self.ours, ours, 25)
-        self._valkey_clients[node].run(self.peer, theirs, 25)
+
+        # Single calls run other code than concurrent ones, which share their requests.
+        for callers, length in (25, count), (1, min(count, SINGLE_WARM_UPS_MAX)):
+            self.clients[node].run(self.ours, ours[:length], callers)
+            self._valkey_clients[node].run(self.peer, theirs[:length], callers)
         self.stop()
 
     def send(self, steps: Iterable[Step], callers: int = 1) -> None:
