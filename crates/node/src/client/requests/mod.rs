@@ -337,7 +337,7 @@ impl Requests {
             return Err(ClientError::NoFence);
         }
 
-        // Each valid operation of the store arrives unchanged, and the check would copy its value three times.
+        // Each valid operation of the store passes, and the check would copy its value three times.
         if !codec.service.is::<Store>() {
             check_request(codec.service, op).map_err(ClientError::UnencodableRequest)?;
         }
