@@ -47,8 +47,11 @@ function encodable(value, property, depth) {
         for (const name of Object.keys(value)) {
             const given = value[checkText(name, "the name of a property")];
             const wanted = encodable(given, name, depth + 1);
-            if (wanted !== given)
-                fields = { ...fields, [name]: wanted };
+            if (wanted === given)
+                continue;
+            if (fields === value)
+                fields = { ...value };
+            fields[name] = wanted;
         }
         return fields;
     }
