@@ -4,6 +4,7 @@ The first argument is the URL of a store.
 """
 
 import asyncio
+import itertools
 import json
 import logging
 import signal
@@ -462,7 +463,7 @@ class FirstTryTests(ProxyTests):
 
 class LargeValueTests(ProxyTests):
     TEXT, BYTES = '\ufeff"ä\n' * 5000, bytes(range(256)) * 80
-    WRITES: list[tuple[str | bytes, int | None]] = [(TEXT, None), (TEXT, 600), (BYTES, None), (BYTES, 600)]
+    VALUES: list[str | bytes] = [TEXT, BYTES]
 
     async def direct_client(self) -> AsyncClient:
         """Returns a client that has found out that it has no proxy."""
@@ -489,13 +490,15 @@ class LargeValueTests(ProxyTests):
         client, requests = await self.direct_client(), self.record_requests()
         key = self.key + "März 1,a=b.txt"
 
-        for value, ttl in self.WRITES:
-            await client.put(key, value, ttl=ttl)
+        for value, has_paused in itertools.product(self.VALUES, (False, True)):
+            if has_paused:
+                client._session.last_success = None, 0
+            await client.put(key, value)
             self.assertEqual((await client.get(key), requests()), (value, ["PUT kv", "GET kv"]))
 
-            entry = await client.lookup(key)
-            self.assertEqual((entry.values, entry.ttl), ([value], ttl))
-            requests()
+        # Only a checked update is safe as a `PUT`, and this one cannot be checked.
+        await client.put(key, self.BYTES, ttl=600)
+        self.assertEqual((await client.get(key), requests()), (self.BYTES, ["POST update", "GET kv"]))
 
     async def test_raw_read_advances_the_session_and_can_be_fresh(self) -> None:
         reader, key = await self.direct_client(), self.keys[0]
@@ -510,15 +513,21 @@ class LargeValueTests(ProxyTests):
         fresh = {one.headers.get("Chinwag-Fresh") for one in requests if "/kv/" in one.target}
         self.assertEqual((fresh, before in reader.session), ({"true"}, False))
 
-    async def test_proxy_gets_no_request_that_it_would_repeat_or_change(self) -> None:
-        keys = [self.key + end for end in ("a/../b", "a//b", "a/", "a%2Fb", "a?b", "x" * 400, "plain")]
+    async def test_proxy_gets_no_key_in_a_path(self) -> None:
+        await self.client.put(self.key + "plain", self.TEXT)
+        values = [await self.client.get(self.key + "plain") for _ in range(2)]
 
-        for key in keys:
-            await self.client.put(key, self.TEXT)
-            self.assertEqual(await self.client.get(key), self.TEXT)
+        paths = {path for path, _ in self.proxy.requests}
+        self.assertEqual((values, paths), ([self.TEXT] * 2, {"session", "update", "query"}))
 
-        raw = [request for request in self.proxy.requests if request[0].startswith("kv")]
-        self.assertEqual(raw, [(f"kv/{self.key}plain", b"")])
+    async def test_key_that_a_path_could_change_stays_in_json(self) -> None:
+        client, requests = await self.direct_client(), self.record_requests()
+
+        for end in ("a/../b", "a//b", "a/", "a%2Fb", "a?b", "x" * 400):
+            await client.put(self.key + end, self.TEXT)
+            self.assertEqual(await client.get(self.key + end), self.TEXT)
+
+        self.assertEqual(set(requests()), {"POST update", "POST query"})
 
     async def test_get_notices_that_a_value_is_no_longer_large(self) -> None:
         client, key = await self.direct_client(), self.keys[0]
@@ -551,14 +560,12 @@ class LargeValueTests(ProxyTests):
             if request.body:
                 responses.append((request.method, response.body))
             if request.method == "PUT":
-                server.is_direct = False
                 raise Error("no_answer", "the connection has broken", 0, True)
             return response
 
-        for value, ttl in self.WRITES:
-            client._session.current.is_direct = True
+        for value in self.VALUES:
             with mock.patch.object(Server, "send", lose_the_raw_one):
-                await client.put(self.keys[0], value, ttl=ttl)
+                await client.put(self.keys[0], value)
 
             self.assertEqual(responses[-2:], [("PUT", responses[-1][1]), ("POST", responses[-1][1])])
 
@@ -571,19 +578,16 @@ class LargeValueTests(ProxyTests):
             if path.startswith("kv/") and is_first_copy:
                 is_first_copy = False
                 raise asyncio.CancelledError  # The server then closes the connection.
-            return refusal(403, "forbidden") if path.startswith("kv/") else None
+            return None if path == "session" else refusal(403, "forbidden")
 
         self.proxy.hook, blocking = break_once, Client(self.proxy.url)
         self.client._session.current.is_direct = blocking._inner._session.current.is_direct = True
 
-        puts: list[Any] = [
-            self.client.put,
-            lambda *given, ttl: asyncio.to_thread(blocking.put, *given, ttl=ttl),
-        ]
+        puts: list[Any] = [self.client.put, partial(asyncio.to_thread, blocking.put)]
         for put in puts:
             is_first_copy = True
             with self.assertRaises(OutcomeUnknown):
-                await put(self.keys[0], self.TEXT, ttl=600)
+                await put(self.keys[0], self.TEXT)
 
 
 unittest.main(argv=[sys.argv[0], *NAMES])

@@ -57,18 +57,16 @@ class LargeKeys:
 
 
 def raw_write(change: dict[str, Any]) -> RawWrite | None:
-    """Returns the other form of a change that `put` has made, if its value is large."""
+    """Returns the other form of a change that `put` has made, if its value is large and lasting."""
     if fields := change.get("put"):
         value = fields["value"]
-    elif fields := change.get("write"):
+    elif (fields := change.get("write")) and fields["ttl_ms"] is None:
         [value] = fields["value"].values()
     else:
         return None
     if len(value) < LARGE or not (path := _path_of(fields["key"])):
         return None
 
-    if (ttl_ms := fields.get("ttl_ms")) is not None:
-        path += f"?ttl_ms={ttl_ms}"
     if isinstance(value, str):
         return RawWrite(fields["key"], path, _TEXT, value.encode())
     return RawWrite(fields["key"], path, _BYTES, value)

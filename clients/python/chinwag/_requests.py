@@ -83,7 +83,7 @@ class Requests:
         # We know no other query of another service.
         self._probe_query = self._probe_query or body
 
-        sharing = self.transport.shared_queries if self._pool is CALLS and not fresh else None
+        sharing = self.transport.shared_queries if self._pool is CALLS else None
         if not (sharing and (shared := sharing.begin(self.session, body))):
             headers = {"Chinwag-Fresh": "true"} if fresh else None
             return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers))
@@ -410,6 +410,10 @@ class Attempt(Limit):
 
     async def read_raw(self, path: str, headers: dict[str, str]) -> str | bytes | None:
         """Returns a large value, or `None` if only a query can tell the value or the error."""
+        # A proxy could log the key.
+        if not self.server.is_direct:
+            return None
+
         sent = await self.tokens()
         response = await self.send(self.server.request(path, None, headers), sent)
         if response.status != 200 and (error := self.server.error_in(response)).code in TRANSIENT | LOCAL:

@@ -28,6 +28,10 @@ _TOKEN_AGE_MAX = 0.1
 #: Such an attempt waits at the server, and a timeout meanwhile would leave its outcome unknown.
 _LAST_TRY_TIME = 0.5
 
+#: The refusals of a check, each with the new `Server.is_direct`. A token that may not read gets the last one
+#: for each write, and would send each large value twice.
+_IS_DIRECT_AFTER = {"token_outdated": True, "indirect_connection": False, "session_required": None}
+
 
 class Update:
     """The state that one update keeps between its attempts."""
@@ -94,7 +98,7 @@ class Update:
             raise shortfall
 
         token = None
-        if self._begin_checked(attempt):
+        if await self._begin_checked(attempt):
             try:
                 return await self._send(attempt, is_checked=True)
             except _CheckFailed as refusal:
@@ -106,7 +110,7 @@ class Update:
         self._begin(Tokens([token]))
         return await self._send(attempt)
 
-    def _begin_checked(self, attempt: Attempt) -> bool:
+    async def _begin_checked(self, attempt: Attempt) -> bool:
         """Prepares a checked update if this is the first attempt, and its server has just answered."""
         is_allowed, self._may_be_checked = self._may_be_checked, False
         # Read `last_success` before `seen`, so that the tokens cover that response even if another thread
@@ -116,10 +120,18 @@ class Update:
         age = monotonic() - arrived_at
 
         is_recent = server is attempt.server and 0 <= age < _TOKEN_AGE_MAX
-        if not (is_allowed and is_recent and len(tokens) <= TOKENS_MAX) or attempt.server.is_direct is False:
+        if not is_allowed or attempt.server.is_direct is False:
             return False
 
-        self._covered = tokens
+        if is_recent and len(tokens) <= TOKENS_MAX:
+            self._covered = tokens
+        elif self._raw and attempt.server.is_direct:
+            # The check saves no round trip here, but it allows the cheaper form.
+            self._covered = await attempt.tokens()
+            tokens, age = Tokens([await attempt.fetch_token(self._covered)]), 0
+        else:
+            return False
+
         self._begin(tokens)
         self._headers["Chinwag-Token-Age"] = str(math.ceil(1000 * age))
         return True
@@ -131,9 +143,9 @@ class Update:
         self._sent = tokens
         self._headers = {"Idempotency-Key": f"{self._series};n={self._number}"}
 
-    def _request(self, server: Server) -> Request:
-        # A proxy would repeat a `PUT` by itself. A refusal of that copy would hide the effect of the first.
-        if (raw := self._raw) and server.is_direct:
+    def _request(self, server: Server, is_checked: bool) -> Request:
+        # A proxy would repeat a `PUT` by itself, but a checked update has no effect behind one.
+        if (raw := self._raw) and is_checked and server.is_direct:
             request = server.request(raw.path, raw.body, self._headers | {"Content-Type": raw.content_type})
             request.method = "PUT"
             return request
@@ -143,7 +155,7 @@ class Update:
         return server.request("update", self._body, self._headers)
 
     async def _send(self, attempt: Attempt, is_checked: bool = False) -> Any:
-        request = self._request(attempt.server)
+        request = self._request(attempt.server, is_checked)
         request.is_checked = is_checked
         was_in_doubt, self._is_in_doubt = self._is_in_doubt, True
         self.copies += 1
@@ -183,6 +195,6 @@ class _CheckFailed(Error):
 
 def _raise_failed_check(attempt: Attempt, error: Error, token: str | None) -> None:
     """Raises `_CheckFailed` if the server would take the same write without a check."""
-    if error.code in ("token_outdated", "session_required", "indirect_connection"):
-        attempt.server.is_direct = error.code != "indirect_connection"
+    if error.code in _IS_DIRECT_AFTER:
+        attempt.server.is_direct = _IS_DIRECT_AFTER[error.code]
         raise _CheckFailed(error, token)
