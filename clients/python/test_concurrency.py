@@ -92,6 +92,10 @@ class Relay(socketserver.ThreadingTCPServer):
     def count(self, part):
         return sum(part in request for request in self.requests)
 
+    def count_calls(self, key):
+        """Counts the ordinary calls of `get`. First tries have a pool of their own."""
+        return sum(request.endswith(b'{"get":"%b"}' % key.encode()) for request in self.requests)
+
     def finish_request(self, front, _):
         self.connections.add(front)
         with suppress(OSError), socket.create_connection(urlsplit(URL).netloc.split(":")) as back:
@@ -131,13 +135,13 @@ class Tests(unittest.TestCase):
         # Half of the reads have a client of their own, like the connections of a web server.
         readers = [client] * 300 + [connect(relay.url, timeout=600) for _ in range(300)]
         reads = [start(reader.get, "slow") for reader in readers]
-        until(lambda: relay.count(b'"slow"') >= CALLS.size)
+        until(lambda: relay.count_calls("slow") >= CALLS.size)
         renewals, pings = relay.count(b'"fence"'), relay.count(b"HEAD ")
         late = start(connect(relay.url, timeout=0.2).put, self.key + "late", "never sent")
         until(lambda: lock.lost or relay.count(b'"fence"') > renewals and relay.count(b"HEAD ") > pings)
 
         self.assertRaisesRegex(Unavailable, "connections", late.result)
-        self.assertEqual((relay.count(b'"slow"'), relay.count(b"never sent")), (CALLS.size, 0))
+        self.assertEqual((relay.count_calls("slow"), relay.count(b"never sent")), (CALLS.size, 0))
         start(lock.release).result()
         relay.resume.set()
         self.assertEqual([read.result() for read in reads], [None] * 600)

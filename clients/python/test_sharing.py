@@ -20,7 +20,7 @@ from unittest import mock
 import aiohttp
 from aiohttp import web
 from chinwag import AsyncClient, Client, Error, OutcomeUnknown, Receipt, Unavailable
-from chinwag._servers import Server, Watchdog
+from chinwag._servers import CALLS, Server, Watchdog
 from chinwag._transport import Request
 
 URL, *NAMES = sys.argv[1:]
@@ -90,12 +90,12 @@ class ProxyTests(unittest.IsolatedAsyncioTestCase):
         proxy.url = f"http://127.0.0.1:{runner.addresses[0][1]}"
         return proxy
 
-    def hold(self, held_path: str) -> asyncio.Event:
-        """Keeps the requests for a path waiting until the event is set."""
+    def hold(self, *held_paths: str) -> asyncio.Event:
+        """Keeps the requests for these paths waiting until the event is set."""
         resume = asyncio.Event()
 
         async def wait(path: str, _: bytes) -> None:
-            if path == held_path:
+            if path in held_paths:
                 await resume.wait()
 
         self.proxy.hook = wait
@@ -230,6 +230,9 @@ class WriteGroupTests(ProxyTests):
 
 class FirstTryTests(ProxyTests):
     """A busy store may leave any first try unanswered, so the proxy answers those that a test counts."""
+
+    def setUp(self) -> None:
+        self.enterContext(mock.patch("chinwag._shared_queries._PATIENCE", 600))
 
     def answer_with_keys(self, count: int = 1000) -> None:
         """Answers the first queries of each request with their own keys, but not those for `blocked`."""
@@ -451,7 +454,7 @@ class FirstTryTests(ProxyTests):
         await until(lambda: not client._transport().shared_queries.queues)  # type: ignore[union-attr]
 
     async def test_each_caller_keeps_its_own_timeout(self) -> None:
-        resume = self.hold("queries")
+        resume = self.hold("queries", "query")
         patient = self.start_gets(self.client)
 
         with self.assertRaises(Unavailable):
@@ -459,6 +462,27 @@ class FirstTryTests(ProxyTests):
         resume.set()
 
         self.assertEqual(await asyncio.gather(*patient), [None] * 10)
+
+    async def test_stalled_connection_fails_no_query(self) -> None:
+        self.hold("queries")
+
+        with mock.patch("chinwag._shared_queries._PATIENCE", 0.3):
+            self.assertEqual(await asyncio.gather(*self.start_gets(self.client)), [None] * 10)
+
+    async def test_blocked_calls_delay_no_first_try(self) -> None:
+        self.answer_with_keys()
+        slots = self.client._session.current.slots(self.client._transport(), CALLS)
+        for blocked in range(CALLS.size):
+            slots.try_acquire(blocked)
+
+        self.assertEqual(await asyncio.wait_for(self.client.get("single"), 60), "single")
+
+    async def test_queries_share_a_request_after_a_failover(self) -> None:
+        self.answer_with_keys()
+        client = AsyncClient(["http://127.0.0.1:1", self.proxy.url], session=self.client.session, timeout=600)
+        await client.get(self.key)
+
+        self.assertEqual(await asyncio.gather(*self.start_gets(client)), self.keys)
 
 
 class LargeValueTests(ProxyTests):

@@ -599,6 +599,16 @@ test("a server without first tries is not asked again for long", LIMIT, async (c
   }
 });
 
+test("blocked calls delay no first try", LIMIT, async (context) => {
+  const { server, client } = await startSharing(context);
+  const blocked = Array.from({ length: 64 }, () => client.withSession("").get("slow"));
+  await server.until(() => server.held.length === blocked.length);
+
+  assert.deepEqual(await getAll(client, "single"), ["single"]);
+  server.resume();
+  await Promise.all(blocked);
+});
+
 test("a broken connection pauses the first tries", LIMIT, async (context) => {
   const { server, client } = await startSharing(context);
   server.onFirstTries = (_, response) => response.destroy();

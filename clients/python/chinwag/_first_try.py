@@ -40,16 +40,15 @@ class Part(NamedTuple):
         return b"[%b,[%b]]" % (self.text, b",".join(self.queries))
 
 
-def server_for_first_try(session: Session, query: bytes) -> Server | None:
-    """Returns the session's server, if the query suits a first try and no server has a known fault."""
-    server, servers = session.current, session.servers
+def suits_first_try(session: Session, server: Server, query: bytes) -> bool:
+    """Tells whether the query needs no more than one request, and the server has no known fault."""
     # A query without tokens must wait until the server has caught up with its site.
     if not session.seen or session.loss or len(query) > PART_BYTES_MAX:
-        return None
-    if servers.is_store and query.startswith(_PAGED):
-        return None
+        return False
+    if session.servers.is_store and query.startswith(_PAGED):
+        return False
 
-    return server if server is servers.all[0] and server.takes_first_tries and servers.are_healthy() else None
+    return server.takes_first_tries and not server.is_slow
 
 
 def begin_part(session: Session, queries: list[bytes]) -> Part | None:

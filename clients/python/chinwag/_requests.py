@@ -84,7 +84,7 @@ class Requests:
         self._probe_query = self._probe_query or body
 
         sharing = self.transport.shared_queries if self._pool is CALLS else None
-        if not (sharing and (shared := sharing.begin(self.session, body))):
+        if not (sharing and (shared := sharing.begin(self.session, self._choose_server(), body))):
             headers = {"Chinwag-Fresh": "true"} if fresh else None
             return await self.send_with_retries(lambda attempt: attempt.ask("query", body, headers))
 
@@ -132,6 +132,18 @@ class Requests:
             with own.mutex:
                 session.calls.pop(call, None)
 
+    def _choose_server(self, wanted: Server | None = None) -> Server:
+        """Returns the server at which a call begins, and checks those that it avoids in the background."""
+        session, servers = self.session, self.session.servers
+        if not wanted and (current := session.current) is servers.all[0] and servers.are_healthy():
+            return current
+
+        first = wanted or session.choose_server()
+        servers.check_health(first)
+        if servers.before(first):
+            _probe_later(session)
+        return first
+
     async def _try_servers(
         self,
         send: Callable[["Attempt"], Awaitable[T]],
@@ -146,15 +158,8 @@ class Requests:
         end = began + timeout
         call = Span(began, end)
 
-        home, were_down = session.current, False
-        if not first and home is servers.all[0] and servers.are_healthy():
-            first = home
-        else:
-            first = first or session.choose_server()
-            home, were_down = session.current, servers.are_down
-            servers.check_health(first)
-            if servers.before(first):
-                _probe_later(session)
+        first = self._choose_server(first)
+        home, were_down = session.current, first.is_down and servers.are_down
         self._return_by = monotonic() + servers.return_time() if were_down else math.inf
 
         server = first

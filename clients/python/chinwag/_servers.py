@@ -82,6 +82,7 @@ class Pool(NamedTuple):
 # The pools are separate, so that a burst of calls neither ends a lease nor makes a server look silent.
 CALLS = Pool("calls", 64, allows_overtaking=True)
 ORDERED = Pool("calls that wait for a quorum, and so perhaps for other sites", 64, allows_overtaking=True)
+FIRST_TRIES = Pool("requests that many queries share, and that never wait at the server", 16)
 LOCK_QUEUES = Pool("joining and leaving the queues of locks", 16)
 RENEWALS = Pool("renewals of leases", 32)
 PROBES = Pool("probes of preferred servers", 4)

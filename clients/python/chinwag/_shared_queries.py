@@ -3,7 +3,8 @@
 A caller only waits for a future here, without the timers and the watchdog of a call. If a request takes long,
 one of its callers goes on as an ordinary call in `_requests`, whose first attempt waits for the same request,
 with times that count from its start. If that call's watchdog finds a fault, all the others fail over with it.
-So a failover is not late, and a slow server gets no query twice.
+So a failover is not late. A request that stays unanswered is given up, so that a stalled connection fails no
+query.
 """
 
 import asyncio
@@ -15,8 +16,8 @@ from typing import Any
 
 from ._clock import monotonic
 from ._errors import Error
-from ._first_try import PART_BYTES_MAX, Part, begin_part, request_for, send_first_tries, server_for_first_try
-from ._servers import CALLS, Server
+from ._first_try import PART_BYTES_MAX, Part, begin_part, request_for, send_first_tries, suits_first_try
+from ._servers import CALLS, FIRST_TRIES, Server
 from ._session import Session
 from ._transport import Expired, Flag, Limit, Timer, Transport
 
@@ -31,6 +32,9 @@ _TICK = 0.05
 
 #: Seconds after which a request needs a watchdog. That must be before the watchdog would send its ping.
 _UNWATCHED_MAX = 0.25
+
+#: Seconds after which a request is given up, unless its server is busy. Sending its queries again adds load.
+_PATIENCE = 2.0
 
 #: The seconds that a call must have for each server, because a caller here sees its deadline only at a tick.
 _SHARE_MIN = 1.0
@@ -103,9 +107,9 @@ class SharedQueries:
         #: The end of each merge of tokens that is in progress.
         self._merges: dict[Session, Flag] = {}
 
-    def begin(self, session: Session, body: bytes) -> SharedQuery | None:
+    def begin(self, session: Session, server: Server, body: bytes) -> SharedQuery | None:
         """Returns `None` if the query needs an ordinary call."""
-        if not (server := server_for_first_try(session, body)):
+        if not suits_first_try(session, server, body):
             return None
 
         query = SharedQuery(session, server, body, self.loop.create_future())
@@ -125,7 +129,8 @@ class SharedQueries:
     async def ask(self, query: SharedQuery) -> bool:
         """Returns `True` when the caller goes on, or `False` if no other query shares a request with it.
 
-        The ordinary call of a single query costs no more, and never needs a second request.
+        The ordinary call of a single query costs no more, and never needs a second request. But it would wait
+        if other calls have all connections.
         """
         if not (queue := self.queues.get(query.server)):
             queue = self.queues[query.server] = _Queue(self, query.server)
@@ -141,6 +146,7 @@ class SharedQueries:
                 raise
 
             is_alone = len(queue.unsent) == 1 and queue.unsent[0] is query
+            is_alone = is_alone and not query.server.slots(self.transport, CALLS).are_taken
             if is_alone:
                 queue.unsent.clear()
             queue.advance()
@@ -284,16 +290,16 @@ class _SharedRequest:
         return again
 
     async def _send(self, transport: Transport, server: Server) -> None:
-        request, slots = request_for(server, self._parts), server.slots(transport, CALLS)
+        request, slots = request_for(server, self._parts), server.slots(transport, FIRST_TRIES)
+        # Each caller must have time left for its ordinary call.
+        limit = Limit(min(_PATIENCE + server.allowance, *(query.share / 2 for query in self.queries)))
         try:
-            # If all connections are busy, the callers wait for them as ordinary calls.
+            # If all connections are busy, the callers wait as ordinary calls.
             if slots.try_acquire(self):
-                self._replies = await send_first_tries(
-                    server, transport, request, self._parts, Limit(math.inf)
-                )
+                self._replies = await send_first_tries(server, transport, request, self._parts, limit)
         except Error as error:
-            # A connection that was idle can have ended unnoticed, which says nothing about the server.
-            if error.status or not request.may_be_stale:
+            # One connection that has stalled, or has ended while it was idle, says nothing about the server.
+            if error.status or not (request.may_be_stale or error.code == "timeout"):
                 self._error = error
         finally:
             slots.release(self)

@@ -206,6 +206,10 @@ class Slots:
         self._owners: dict[object, float] = {}
         self._queue: OrderedDict[object, _Waiter] = OrderedDict()
 
+    @property
+    def are_taken(self) -> bool:
+        return len(self._owners) >= self._size
+
     def try_acquire(self, owner: object) -> bool:
         with self._mutex:
             if len(self._owners) < self._size:

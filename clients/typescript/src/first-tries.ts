@@ -105,9 +105,8 @@ export class FirstTries {
     const waiting = this.#waiting;
     this.#waiting = new Map();
 
-    // The ordinary call of a single query costs about as much, and never needs a second request.
     const [first] = waiting.values();
-    if (waiting.size === 1 && first.length === 1) {
+    if (waiting.size === 1 && !this.#isWorthARequest(first.length)) {
       giveUp(first);
       return;
     }
@@ -159,9 +158,17 @@ export class FirstTries {
     }
 
     for (const request of requests) {
-      if (request.count > 1) void this.#try(request, began);
+      if (this.#isWorthARequest(request.count)) void this.#try(request, began);
       else request.giveUp();
     }
+  }
+
+  /**
+   * The ordinary call of a single query costs about as much, and never needs a second request. But it would
+   * wait if other calls have all connections.
+   */
+  #isWorthARequest(queryCount: number): boolean {
+    return queryCount > (this.#server.pool("causal requests").isFull ? 0 : 1);
   }
 
   async #try(request: SharedRequest, began: number): Promise<void> {
