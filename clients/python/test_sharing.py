@@ -607,7 +607,7 @@ class LargeValueTests(ProxyTests):
         self.proxy.hook, blocking = break_once, Client(self.proxy.url)
         self.client._session.current.is_direct = blocking._inner._session.current.is_direct = True
 
-        puts: list[Any] = [self.client.put, partial(asyncio.to_thread, blocking.put)]
+        puts: list[Any] = [self.client.put, lambda *given: asyncio.to_thread(blocking.put, *given)]
         for put in puts:
             is_first_copy = True
             with self.assertRaises(OutcomeUnknown):
