@@ -48,6 +48,8 @@ pub fn openapi(service: &ServiceVTable) -> String {
     for (name, schema) in [("Operation", operation), ("Query", query), ("Answer", answer)] {
         schemas.insert(name.into(), schema);
     }
+    // The parts of a tuple have no names to which `add_descriptions` could attach their texts.
+    schemas.insert("FirstAnswers".into(), api["components"]["schemas"]["FirstAnswers"].take());
 
     if service.is::<Store>() {
         add_store_schemas(&mut schemas);
