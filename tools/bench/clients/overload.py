@@ -22,7 +22,9 @@ TICK_S = 0.005
 def connect(client, port, timeout_s):
     """Returns the client's function for a put."""
     if client == "chinwag":
-        return chinwag.AsyncClient(f"http://127.0.0.1:{port}", timeout=timeout_s).put
+        ours = chinwag.AsyncClient(f"http://127.0.0.1:{port}", timeout=timeout_s)
+        # Calls of `put` would share their requests, and the sender would be overloaded before the server.
+        return lambda key, value: ours.batch([{"put": {"key": key, "value": value}}])
 
     channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}", [("grpc.enable_http_proxy", 0)])
     call = channel.unary_unary("/etcdserverpb.KV/Put")
