@@ -48,8 +48,7 @@ pub fn openapi(service: &ServiceVTable) -> String {
     for (name, schema) in [("Operation", operation), ("Query", query), ("Answer", answer)] {
         schemas.insert(name.into(), schema);
     }
-    // The parts of a tuple have no names to which `add_descriptions` could attach their texts.
-    schemas.insert("FirstAnswers".into(), api["components"]["schemas"]["FirstAnswers"].take());
+    schemas.insert("FirstAnswers".into(), first_answers_schema());
 
     if service.is::<Store>() {
         add_store_schemas(&mut schemas);
@@ -63,6 +62,19 @@ pub fn openapi(service: &ServiceVTable) -> String {
     add_descriptions(&api["components"]["schemas"], &mut schemas);
     api["components"]["schemas"] = schemas;
     format!("{api:#}\n")
+}
+
+/// Returns the schema of one session in the response of `/v1/queries`. The parts of a tuple have no names to
+/// which [`add_descriptions`] could attach their texts.
+fn first_answers_schema() -> Value {
+    let answer =
+        json!({ "anyOf": [{ "type": "null" }, { "$ref": "#/components/schemas/Answer" }] });
+    let parts = json!([
+        { "type": "string", "description": "The new session token. It replaces those of the request." },
+        { "type": "string", "description": "The context of the answers, for a later write to the store." },
+        { "type": "array", "items": answer, "description": "For each query, its answer or null." },
+    ]);
+    json!({ "type": "array", "prefixItems": parts, "minItems": 3, "maxItems": 3 })
 }
 
 fn add_store_schemas(schemas: &mut Map<String, Value>) {
