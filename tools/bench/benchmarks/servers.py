@@ -22,6 +22,8 @@ WAIT_TIMEOUT_S = 600
 # Below the ports that Linux gives to clients, because a client could take a server's port during a restart.
 PORTS = random.sample(range(20_000, 30_000), 10_000)
 
+ACCESS_TOKEN = "only-for-the-benchmark"
+
 
 class Failure(Exception):
     """A server or a command has failed."""
@@ -36,6 +38,7 @@ class Bench:
         self.load = load
         self.log = self.directory / "log"
         self.backup = self.directory / "backup"
+        self.key, self.certificate = self.directory / "tls.key", self.directory / "tls.pem"
         # The RLIMIT_DATA of all servers and commands, but not of the load.
         self.limit_mib = None
         self.processes = []
@@ -60,6 +63,12 @@ class Bench:
                 raise Failure(f"`{words[0]} {words[1]}` exited with {process.returncode}")
         return figures | {"seconds": time.monotonic() - begun}
 
+    def make_certificate(self):
+        if not self.certificate.exists():
+            self.run("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-keyout", self.key,
+                     "-out", self.certificate, "-config", os.devnull, "-subj", "/CN=localhost",
+                     "-addext", "subjectAltName=DNS:localhost")
+
     def close(self):
         for process in self.processes:
             kill(process)
@@ -70,6 +79,8 @@ class Server:
 
     # The other members of the cluster, if `started` has returned only this one.
     others: list = []
+    # The port at which clients use TLS, if there is one.
+    tls_port = None
 
     def start(self, *more):
         self.process = self.bench.spawn_limited([*self.words, *more])
@@ -235,11 +246,24 @@ class Chinwag(Server):
         return replicas
 
     @classmethod
-    def started(cls, bench, count=1, name="rm"):
-        """Starts a new cluster, and returns its first replica."""
-        first, *others = start_all(create(cls.configure(bench, count, name)))
-        first.others = others
+    def started(cls, bench, count=1, name="rm", has_tls=False):
+        """Starts a new cluster, and returns its first replica. With TLS, its API also needs `ACCESS_TOKEN`."""
+        first, *first.others = replicas = cls.configure(bench, count, name)
+        if has_tls:
+            first.require_tls_and_token()
+        start_all(create(replicas))
         return first
+
+    def require_tls_and_token(self):
+        self.bench.make_certificate()
+        tokens = self.bench.directory / "tokens.toml"
+        tokens.touch(0o600)
+        tokens.write_text(f'[[tokens]]\nname = "bench"\ntoken = "{ACCESS_TOKEN}"\nread = [""]\nwrite = [""]\n')
+
+        with open(self.address, "a") as config:
+            config.write(f'api_tokens = "{tokens}"\napi_certificate = "{self.bench.certificate}"\n'
+                         f'api_private_key = "{self.bench.key}"\n')
+        self.tls_port = self.api
 
     def command(self, name, *words):
         """Runs a command of the program for this cluster, and returns its output."""
@@ -292,16 +316,20 @@ class Valkey(Server):
     @classmethod
     def started_with_tls(cls, bench):
         """Starts a server that has a second port with TLS. Its `tls_target` directs a load there."""
-        key, certificate = bench.directory / "valkey.key", bench.directory / "valkey.pem"
-        bench.run("openssl", "req", "-x509", "-newkey", "ed25519", "-nodes", "-keyout", key,
-                  "-out", certificate, "-config", os.devnull, "-subj", "/CN=localhost",
-                  "-addext", "subjectAltName=DNS:localhost")
+        bench.make_certificate()
 
-        server, port = cls(bench), free_port()
-        server.words += ["--tls-port", port, "--tls-key-file", key, "--tls-cert-file", certificate,
-                         "--tls-auth-clients", "no"]
-        server.tls_target = ["valkey", f"127.0.0.1:{port},{certificate}"]
+        server = cls(bench)
+        server.tls_port = free_port()
+        server.words += ["--tls-port", server.tls_port, "--tls-key-file", bench.key,
+                         "--tls-cert-file", bench.certificate, "--tls-auth-clients", "no"]
+        server.tls_target = ["valkey", f"127.0.0.1:{server.tls_port},{bench.certificate}"]
         return start_all([server])[0]
+
+    def add_replica(self, pause_s=0.005):
+        new = Valkey(self.bench)
+        self.others = [*self.others, new]
+        new.start("--replicaof", *self.address.split(":"))
+        new.wait_until(lambda: b"master_link_status:up" in new.ask("INFO replication"), pause_s)
 
     def is_ready(self):
         return self.ask("GET probe").startswith(b"$")

@@ -36,8 +36,9 @@ class Tasks extends Client {
 }
 
 /** Returns a function that turns a call of the input into a function without arguments. */
-function connectToChinwag(port) {
-  const client = new Tasks(`http://127.0.0.1:${port}`, { timeoutMs: TIMEOUT_MS });
+function connectToChinwag(port, token) {
+  const origin = token ? "https://localhost" : "http://127.0.0.1";
+  const client = new Tasks(`${origin}:${port}`, { timeoutMs: TIMEOUT_MS, ...(token && { token }) });
   const camelCase = (name) => name.replace(/_(.)/g, (_, letter) => letter.toUpperCase());
 
   function prepare([method, values, options]) {
@@ -51,9 +52,10 @@ function connectToChinwag(port) {
   return prepare;
 }
 
-function connectToValkey(port) {
+function connectToValkey(port, hasTls) {
+  const tls = hasTls ? { servername: "localhost" } : undefined;
   // Attempts to reach the server of an earlier group would cost time in this one.
-  const redis = new Redis(port, "127.0.0.1", { retryStrategy: null });
+  const redis = new Redis(port, "127.0.0.1", { tls, retryStrategy: null });
 
   function prepare([method, values, { binary }]) {
     if (method === "pipeline") {
@@ -95,9 +97,9 @@ function decodeBytes(_, value) {
 const connect = process.argv[2] === "chinwag" ? connectToChinwag : connectToValkey;
 let connection;
 for await (const line of createInterface({ input: process.stdin })) {
-  const { port, steps, callers } = JSON.parse(line, decodeBytes);
+  const { port, token, steps, callers } = JSON.parse(line, decodeBytes);
   if (port !== connection?.port) {
-    connection = { port, prepare: connect(port) };
+    connection = { port, prepare: connect(port, token) };
   }
   const prepared = steps.map((step) => step.map(connection.prepare));
   console.log(JSON.stringify(await run(prepared, callers)));

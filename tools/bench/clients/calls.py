@@ -67,26 +67,28 @@ class AsyncTasks(chinwag.AsyncClient):
                 await anext(watch)
 
 
-def connect(library: str, port: int) -> Callable[..., Any]:
+def connect(library: str, port: int, token: str | None) -> Callable[..., Any]:
     """Returns a function that makes a call, given the name of its method and its arguments."""
     if library.startswith("redis"):
-        return connect_to_valkey(library, port)
+        return connect_to_valkey(library, port, has_tls=bool(token))
     if library == "grpc":
         return connect_to_etcd(port)
 
     kind = AsyncTasks if library.endswith("asyncio") else Tasks
-    client = kind(f"http://127.0.0.1:{port}", timeout=TIMEOUT_S)
+    origin = "https://localhost" if token else "http://127.0.0.1"
+    client = kind(f"{origin}:{port}", token=token, timeout=TIMEOUT_S)
     return lambda method, *arguments, **options: getattr(client, method)(*arguments, **options)
 
 
-def connect_to_valkey(library: str, port: int) -> Callable[..., Any]:
+def connect_to_valkey(library: str, port: int, has_tls: bool) -> Callable[..., Any]:
     # redis-py uses this parser whenever it can import it, but `pip install redis` does not install it.
     if "hiredis" not in library:
         sys.modules["hiredis"] = None  # type: ignore[assignment]
     import redis.asyncio  # type: ignore[import-not-found]
 
     kind = redis.asyncio.Redis if library.endswith("asyncio") else redis.Redis
-    client = kind(host="127.0.0.1", port=port, protocol=2, socket_timeout=TIMEOUT_S)
+    host = "localhost" if has_tls else "127.0.0.1"
+    client = kind(host=host, port=port, ssl=has_tls, protocol=2, socket_timeout=TIMEOUT_S)
 
     def call(method: str, *arguments: Any, **_: Any) -> Any:
         if method != "pipeline":
@@ -154,7 +156,7 @@ def main(library: str) -> None:
             sample = json.loads(line, object_hook=decode_bytes)
             if sample["port"] != port:
                 port = sample["port"]
-                call = connect(library, port)
+                call = connect(library, port, sample.get("token"))
             # Otherwise a collection during the calls would also traverse their whole input.
             gc.freeze()
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
 from benchmarks import tools
-from benchmarks.servers import WAIT_TIMEOUT_S, Bench, Chinwag, Etcd, Failure, Valkey
+from benchmarks.servers import ACCESS_TOKEN, WAIT_TIMEOUT_S, Bench, Chinwag, Etcd, Failure, Valkey
 
 AnyServer = Chinwag | Valkey | Etcd
 
@@ -58,18 +58,27 @@ class Caller(Protocol):
 class Script:
     """A process with a library for Python or JavaScript. It serves all samples, so that it stays warm.
 
-    Each line of its input is JSON with a `port`, the `steps`, and the number of `callers`. Methods and
-    options have the names of Python, and bytes are `{"base64": ...}`. It answers with its processor time in
-    `seconds`, or with `absent` if the library lacks a method or an option.
+    Each line of its input is JSON with a `port`, the `steps`, and the number of `callers`. For a port with
+    TLS, it also has an access `token`. Methods and options have the names of Python, and bytes are
+    `{"base64": ...}`. It answers with its processor time in `seconds`, or with `absent` if the library lacks
+    a method or an option.
     """
 
     def __init__(self, bench: Bench, command: list[Any], library: str) -> None:
         self.library = library
-        self.process = bench.spawn([*command, library], stdin=subprocess.PIPE, stdout=subprocess.PIPE)
+        bench.make_certificate()
+        trusting = os.environ | dict.fromkeys(
+            ["SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS"], str(bench.certificate)
+        )
+        self.process = bench.spawn(
+            [*command, library], stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=trusting
+        )
 
     def run(self, server: AnyServer, steps: list[Step], callers: int = 1) -> float:
         port = server.api if isinstance(server, Chinwag) else server.port
         sample = {"port": port, "steps": steps, "callers": callers}
+        if server.tls_port:
+            sample |= {"port": server.tls_port, "token": ACCESS_TOKEN}
         text = json.dumps(sample, default=lambda data: {"base64": base64.b64encode(data).decode()})
         print(text, file=self.process.stdin, flush=True)
 

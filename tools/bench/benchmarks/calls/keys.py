@@ -119,7 +119,7 @@ def batches(stage: Stage) -> None:
     stage.compare("batch of pushes, each element", push, count=count, each=size, settles=True)
 
 
-def bursts(stage: Stage) -> None:
+def bursts(stage: Stage, prefix: str = "") -> None:
     """this many calls at once, which ioredis sends through one connection without waiting"""
     size = stage.size
 
@@ -129,8 +129,23 @@ def bursts(stage: Stage) -> None:
     def get(n: int) -> Forms:
         return Forms(call("get", f"k{n}"), words(f"GET k{n}"))
 
-    stage.compare("puts at once, each", put, count=size, callers=size, interfaces=["JavaScript"])
-    stage.compare("gets at once, each", get, count=size, callers=size, interfaces=["JavaScript"])
+    stage.compare(f"{prefix}puts at once, each", put, count=size, callers=size, interfaces=["JavaScript"])
+    stage.compare(f"{prefix}gets at once, each", get, count=size, callers=size, interfaces=["JavaScript"])
+
+
+def deployed(stage: Stage) -> None:
+    """the main calls with TLS, an access token and three members, and bursts of this many"""
+    for name, length, count in (
+        ("100 bytes", 100, stage.calls),
+        ("a megabyte", 10**6, max(1, stage.calls // 10)),
+    ):
+        value = text(length)
+        put = Forms(call("put", "text", value), call("SET", "text", value))
+        get = Forms(call("get", "text"), words("GET text"))
+        stage.compare(f"deployed: put {name}", put, count=count, settles=True)
+        stage.compare(f"deployed: get {name}", get, count=4 * count)
+
+    bursts(stage, "deployed: ")
 
 
 def prefixes(stage: Stage) -> None:

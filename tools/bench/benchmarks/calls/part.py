@@ -22,6 +22,7 @@ class Group(NamedTuple):
     sizes: list[int]
     peer: type[Valkey | Etcd] = Valkey
     members: int = 1
+    has_tls: bool = False
 
 
 GROUPS = {
@@ -32,6 +33,7 @@ GROUPS = {
         Group(keys.counters, [1000, 10_000]),
         Group(keys.batches, [100, 1000]),
         Group(keys.bursts, [500, 5000]),
+        Group(keys.deployed, [5000], Valkey, 3, has_tls=True),
         Group(keys.prefixes, [5000, 50_000], Etcd),
         Group(keys.expiry, [5000, 50_000]),
         Group(elements.elements, [10_000, 100_000]),
@@ -98,7 +100,7 @@ def measure(stage: Stage, name: str, size_percent: int) -> list[Result]:
     group, begun = GROUPS[name], time.monotonic()
     stage.samples = {}
     for size in sorted({math.ceil(size * size_percent / 100) for size in group.sizes}):
-        stage.start(size, group.peer, group.members)
+        stage.start(size, group.peer, group.members, group.has_tls)
         group.measure(stage)
         stage.stop()
 

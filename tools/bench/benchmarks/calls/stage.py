@@ -114,13 +114,20 @@ class Stage:
         }
         self._etcd_client = Script(bench, tools.PYTHON_CALLS, "grpc")
 
-    def start(self, size: int, peer: type[Valkey | Etcd] = Valkey, members: int = 1) -> None:
-        """Starts new servers. Only etcd can have several members."""
+    def start(
+        self, size: int, peer: type[Valkey | Etcd] = Valkey, members: int = 1, has_tls: bool = False
+    ) -> None:
+        """Starts new servers. Only the clients of Valkey can use TLS."""
         self.size = size
-        self.ours: Chinwag = Chinwag.started(self.bench, members, next(self._names))
-        self.peer: Valkey | Etcd = (
-            Etcd.started(self.bench, members) if peer is Etcd else Valkey.started(self.bench)
-        )
+        self.ours: Chinwag = Chinwag.started(self.bench, members, next(self._names), has_tls)
+        self.peer: Valkey | Etcd
+        if peer is Etcd:
+            self.peer = Etcd.started(self.bench, members)
+            return
+
+        self.peer = primary = Valkey.started_with_tls(self.bench) if has_tls else Valkey.started(self.bench)
+        for _ in range(members - 1):
+            primary.add_replica()
 
     def stop(self) -> None:
         for server in [self.ours, *self.ours.others, self.peer, *self.peer.others]:

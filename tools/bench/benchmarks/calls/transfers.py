@@ -81,8 +81,10 @@ def copy_once(stage: Stage) -> None:
     loading = cost_of_restart(peer)
     stage.record("start after a crash, each key", "", cost_of_restart(ours), loading, size)
 
-    joins = cost_of(ours, lambda: join(ours), settles=True), cost_of(peer, lambda: follow(peer), settles=True)
-    stage.record("join of a second member, each key", "", *joins, size)
+    assert isinstance(peer, Valkey)
+    joining = cost_of(ours, lambda: join(ours), settles=True)
+    following = cost_of(peer, lambda: peer.add_replica(POLL_S), settles=True)
+    stage.record("join of a second member, each key", "", joining, following, size)
 
     for member in ours, *ours.others:
         member.kill()
@@ -109,13 +111,6 @@ def join(first: Chinwag) -> None:
     first.others = [new]
     new.join(first)
     new.wait_until(new.is_ready, POLL_S)
-
-
-def follow(first: AnyServer) -> None:
-    new = Valkey(first.bench)
-    first.others = [new]
-    start(new, "--replicaof", *first.address.split(":"))
-    new.wait_until(lambda: b"master_link_status:up" in new.ask("INFO replication"), POLL_S)
 
 
 def compare_return(stage: Stage, name: str, write: Callable[[], None]) -> None:
