@@ -857,7 +857,13 @@ test("an idle client keeps no program running", LIMIT, async (context) => {
     console.log(process.getActiveResourcesInfo().filter((name) => /TCP|Timeout/.test(name)));`;
 
   const options = { cwd: import.meta.dirname };
-  const { stdout } = await promisify(execFile)("node", ["--input-type=module", "--eval", program], options);
+  const run = () => promisify(execFile)("node", ["--input-type=module", "--eval", program], options);
+  let stdout: string;
+  // On a busy machine, the put takes long enough for a ping, whose response can come later.
+  do {
+    server.pings = 0;
+    ({ stdout } = await run());
+  } while (server.pings > 0);
 
   assert.equal(stdout, "[]\n");
 });

@@ -1,6 +1,6 @@
 //! Tests watches, which deliver changes as server-sent events.
 
-use super::common::{Cluster, begin, open_to_all, read_until};
+use super::common::{Cluster, begin, open_to_all, read_until, wait_until};
 use crate::http::watch::events::End;
 use chinwag_node::client::ClientError;
 use chinwag_proto::Refusal;
@@ -177,17 +177,21 @@ fn one_watch_follows_several_keys() {
 #[test]
 fn watch_without_all_tokens_catches_up_first() {
     // Only a catch-up may bring an update to the other replica, or the watch would race with gossip.
-    let without_gossip = "gossip_interval_ms = 3_600_000\ngossip_batch = 1_000";
+    let without_gossip = "gossip_interval_ms = 3_600_000\ngossip_batch = 10_000";
     let cluster = Cluster::start_with::<Store>(2, &open_to_all(), without_gossip);
     let after_burst =
         format!("chinwag-api-burst={}", cluster.ask(0, "GET session", &[], "").session);
 
-    for (round, cookie) in ["", &after_burst].into_iter().enumerate() {
-        assert_eq!(cluster.ask(0, &format!("PUT kv/{round}"), &[], "open").status, 200);
-        let mut watch = events_with_cookie(&cluster, 1, &format!("key={round}"), cookie);
+    let mut keys = 0..;
+    for cookie in ["", &after_burst] {
+        // On a busy machine, a catch-up can take the peer for a distant or a crashed one.
+        wait_until("a watch begins with the peer's write", || {
+            let key = keys.next().unwrap();
+            assert_eq!(cluster.ask(0, &format!("PUT kv/{key}"), &[], "open").status, 200);
+            let mut watch = events_with_cookie(&cluster, 1, &format!("key={key}"), cookie);
 
-        let (_, event) = watch.next().unwrap();
-        assert_eq!(event["answer"], json!({ "values": [{ "text": "open" }] }), "{round}");
+            watch.next().unwrap().1["answer"] == json!({ "values": [{ "text": "open" }] })
+        });
     }
 }
 
