@@ -201,9 +201,9 @@ impl<S: Service> ExecutedOperations<S> {
     /// Registers all tables, so that checkpoints store their rows on disk.
     pub(crate) fn tables(&mut self, tables: &mut Tables<'_>) {
         for (period, period_tables) in &mut self.0 {
-            tables.add(&format!("decided {period}"), &mut period_tables.decided);
-            tables.add(&format!("executed {period}"), &mut period_tables.executed);
-            tables.add(&format!("finished {period}"), &mut period_tables.finished);
+            tables.add_fmt(format_args!("decided {period}"), &mut period_tables.decided);
+            tables.add_fmt(format_args!("executed {period}"), &mut period_tables.executed);
+            tables.add_fmt(format_args!("finished {period}"), &mut period_tables.finished);
         }
     }
 

@@ -6,7 +6,12 @@
 
 use crate::causal::ReplicaId;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de, ser::SerializeStruct};
-use std::{borrow::Cow, fmt, ops::RangeInclusive, str::FromStr};
+use std::{
+    borrow::Cow,
+    fmt::{self, NumBuffer, Write},
+    ops::RangeInclusive,
+    str::FromStr,
+};
 
 /// The identifier of a client session. [`Serial::incarnation`] distinguishes its restarts.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -155,7 +160,11 @@ impl fmt::Debug for RequestId {
 impl fmt::Display for RequestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Serial { incarnation, number } = self.serial;
-        write!(f, "{:x}.{incarnation}.{number}", self.client.0)
+        // Each element of a list has an identifier, and `{}` would double the time for its numbers.
+        write!(f, "{:x}.", self.client.0)?;
+        f.write_str(incarnation.format_into(&mut NumBuffer::new()))?;
+        f.write_char('.')?;
+        f.write_str(number.format_into(&mut NumBuffer::new()))
     }
 }
 

@@ -284,7 +284,8 @@ fn every_table_of_the_protocol_is_registered() {
     replica.add_all(ts([0, 0]), rm(0), [1]);
 
     let mut names = Vec::new();
-    let visit = &mut |name: &str, _: &mut dyn AnyTable| names.push(name.to_owned());
+    let visit =
+        &mut |name: std::fmt::Arguments<'_>, _: &mut dyn AnyTable| names.push(name.to_string());
     replica.own_tables(&mut Tables { encoding: Transcript::ENCODING, scope: None, visit });
 
     assert_eq!(names, ["decided 0", "executed 0", "finished 0", "digests", "log"]);

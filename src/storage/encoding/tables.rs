@@ -12,7 +12,7 @@ use crate::{
     },
 };
 use serde::{Deserialize, Serialize};
-use std::{any::Any, mem, sync::Arc};
+use std::{any::Any, fmt, mem, sync::Arc};
 
 /// Maximum number of characters of a key in an error message.
 const KEY_PREVIEW_CHARS: usize = 80;
@@ -23,6 +23,16 @@ impl Tables<'_> {
     /// Each table of a service needs its own name, of at most 200 bytes. Stored rows are found by this name,
     /// so renaming a table requires a new [`Service::VERSION`].
     pub fn add<K: Key + Datum, V: Datum>(&mut self, name: &str, table: &mut Table<K, V>) {
+        self.add_fmt(format_args!("{name}"), table);
+    }
+
+    /// Does [`Tables::add`] for a name that has several parts.
+    #[doc(hidden)]
+    pub fn add_fmt<K: Key + Datum, V: Datum>(
+        &mut self,
+        name: fmt::Arguments<'_>,
+        table: &mut Table<K, V>,
+    ) {
         (self.visit)(name, &mut Encoded { table, encoding: self.encoding, scope: self.scope });
     }
 }

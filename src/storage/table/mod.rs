@@ -109,9 +109,10 @@ pub struct Tables<'a> {
     /// migration, which reads the old log while it writes the new one.
     #[doc(hidden)]
     pub scope: Option<&'static dyn Scope>,
-    /// Gets the name of each table, and the table.
+    /// Gets the name of each table, and the table. The visit after each batch of updates needs no names, so
+    /// they are not formatted yet.
     #[doc(hidden)]
-    pub visit: &'a mut dyn FnMut(&str, &mut dyn AnyTable),
+    pub visit: &'a mut dyn FnMut(fmt::Arguments<'_>, &mut dyn AnyTable),
 }
 
 /// A recent change of one key.
@@ -212,6 +213,17 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
         self.fill(key).get_or_insert_default()
     }
 
+    /// Does [`Table::or_default`], and also returns whether the row is new.
+    #[doc(hidden)]
+    pub fn get_or_add(&mut self, key: K) -> (&mut V, bool)
+    where
+        V: Default,
+    {
+        let row = self.fill(key);
+        let is_new = row.is_none();
+        (row.get_or_insert_default(), is_new)
+    }
+
     /// Adds or replaces a row. Returns the replaced one.
     pub fn insert(&mut self, key: K, row: V) -> Option<V> {
         self.fill(key).replace(row)
@@ -241,12 +253,19 @@ impl<K: Key + Clone, V: Clone> Table<K, V> {
     #[doc(hidden)]
     pub fn remove_existing(&mut self, key: K) {
         debug_assert!(self.contains_key(&key), "the table would miscount its rows");
-        match &mut self.base {
-            Some(base) if !self.recent.contains_key(&key) => {
+        let Some(base) = &mut self.base else { return drop(self.recent.remove(&key)) };
+
+        match self.recent.entry(key) {
+            Entry::Vacant(entry) => {
                 base.visible -= 1;
-                self.recent.insert(key, Slot { row: None, hides: true });
+                entry.insert(Slot { row: None, hides: true });
             }
-            _ => drop(self.remove(&key)),
+            Entry::Occupied(mut entry) => {
+                base.filled -= usize::from(entry.get_mut().row.take().is_some());
+                if !entry.get().hides {
+                    entry.remove();
+                }
+            }
         }
     }
 

@@ -274,8 +274,7 @@ pub(crate) struct Deadlines<K: Key + Clone> {
 impl<K: Key + Datum> Deadlines<K> {
     /// Keeps the index on disk, beside the table with this name.
     pub fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
-        // This runs after every batch of updates, and `format!` is several times slower.
-        tables.add(&[name, ".deadlines"].concat(), &mut self.rows);
+        tables.add_fmt(format_args!("{name}.deadlines"), &mut self.rows);
     }
 
     /// Updates the index after the deadlines of a row have changed from `before` to `after`.

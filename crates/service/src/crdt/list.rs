@@ -11,7 +11,7 @@ use chinwag_proto::{
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{
     borrow::Cow,
-    fmt::{self, Write},
+    fmt::{self, NumBuffer, Write},
     str::FromStr,
 };
 
@@ -197,8 +197,14 @@ impl Key for Place {
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.weight)?;
-        self.steps.iter().try_for_each(|(digit, id)| write!(f, "/{digit}.{id}"))
+        f.write_str(self.weight.format_into(&mut NumBuffer::new()))?;
+        for (digit, id) in &self.steps {
+            f.write_char('/')?;
+            f.write_str(digit.format_into(&mut NumBuffer::new()))?;
+            f.write_char('.')?;
+            fmt::Display::fmt(id, f)?;
+        }
+        Ok(())
     }
 }
 

@@ -123,7 +123,7 @@ impl<K: Key + Datum, V: Data> Field for DataTable<K, V> {
 
     fn add_to(&mut self, tables: &mut Tables<'_>, name: &str) {
         tables.add(name, &mut self.rows);
-        tables.add(&format!("{name}.updates"), &mut self.updates);
+        tables.add_fmt(format_args!("{name}.updates"), &mut self.updates);
     }
 }
 
@@ -174,7 +174,8 @@ mod tests {
     #[test]
     fn rows_and_index_are_on_disk() {
         let mut names = Vec::new();
-        let visit = &mut |name: &str, _: &mut dyn AnyTable| names.push(name.to_owned());
+        let visit =
+            &mut |name: std::fmt::Arguments<'_>, _: &mut dyn AnyTable| names.push(name.to_string());
 
         DataTable::<u8, Sum>::default()
             .add_to(&mut Tables { encoding: Encoding::Compact, scope: None, visit }, "sums");

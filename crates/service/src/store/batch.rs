@@ -62,6 +62,11 @@ impl ValueKind {
     }
 }
 
+/// Returns whether both changes push to the end of the same list.
+pub(super) fn append_to_same_list(one: &StoreOp, next: &StoreOp) -> bool {
+    matches!((one, next), (StoreOp::Push { .. }, StoreOp::Push { .. })) && one.key() == next.key()
+}
+
 /// Returns an equivalent list of changes, in which each key has at most one change of [`ValueKind::Whole`],
 /// followed by changes of a single other kind.
 ///

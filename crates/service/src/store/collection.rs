@@ -168,7 +168,10 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
                 };
                 tombstones.iter().copied().map(whole_key).collect()
             };
-            self.table.scan(range, direction, deleted, move |_, row| visible(row, &hidden))
+            // The scan takes kilobytes, which each iterator around it would copy several times.
+            Box::new(
+                self.table.scan(range, direction, deleted, move |_, row| visible(row, &hidden)),
+            )
         });
         rows.into_iter().flatten().map(|((_, name), row)| (name, row))
     }
@@ -203,8 +206,7 @@ impl<N: Name, T: Measured<N>> Collection<N, T> {
         value: impl FnOnce(Option<&T>) -> T,
     ) {
         let key = (key.to_owned(), name.clone());
-        self.table.prepare_write(key.clone(), update.ts, zone_rows);
-        let row = self.table.rows.or_default(key.clone());
+        let row = self.table.prepare_write(key.clone(), update.ts, zone_rows);
 
         let before = row.deadlines();
         let value = value(row.latest().map(|latest| &latest.value));

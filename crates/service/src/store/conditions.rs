@@ -10,6 +10,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 use std::{fmt, num::Wrapping, str::FromStr};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+/// Room for an update's identifier and the name of most rows, in bytes.
+const HASHED_BYTES: usize = 160;
+
 /// Identifies the writes that make up the values of a key. As text and in JSON, it is 16 hexadecimal digits.
 ///
 /// All replicas with the same values have the same version. Writing the same text again gives a new version.
@@ -89,7 +92,7 @@ impl Version {
         ids: impl IntoIterator<Item = RequestId>,
     ) -> Wrapping<u64> {
         let hash = |id: RequestId| {
-            let mut bytes = Vec::new();
+            let mut bytes = Vec::with_capacity(HASHED_BYTES);
             id.encode(&mut bytes);
             name.encode(&mut bytes);
             Wrapping(xxh3_64(&bytes))

@@ -7,7 +7,11 @@ use chinwag_proto::{
     membership::MEMBERS_MAX,
 };
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
-use std::{cmp::Ordering, fmt, str::FromStr};
+use std::{
+    cmp::Ordering,
+    fmt::{self, NumBuffer, Write},
+    str::FromStr,
+};
 
 /// The updates that an answer reflects, for [`StoreOp::WithContext`](super::StoreOp::WithContext).
 ///
@@ -65,8 +69,13 @@ impl PartialOrd for ReadContext {
 /// Prints the number of ordered updates, followed by the timestamp entry of each replica.
 impl fmt::Display for ReadContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.0.ordered())?;
-        self.0.counts().try_for_each(|count| write!(f, ".{count}"))
+        let mut digits = NumBuffer::new();
+        f.write_str(self.0.ordered().format_into(&mut digits))?;
+        for count in self.0.counts() {
+            f.write_char('.')?;
+            f.write_str(count.format_into(&mut digits))?;
+        }
+        Ok(())
     }
 }
 

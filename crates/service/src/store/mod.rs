@@ -297,9 +297,19 @@ impl Service for Store {
             _ => update.prev,
         };
         let changes = batch::reduce(update.op.changes());
-        for (change, kind) in &changes {
-            let mut budget = self.budget(update.id, changes.len());
-            self.apply_change(update.with_op(change), seen, *kind, &mut budget);
+        for series in changes.chunk_by(|(one, _), (next, _)| batch::append_to_same_list(one, next))
+        {
+            let mut last_place = None;
+            for (change, kind) in series {
+                let mut budget = self.budget(update.id, changes.len());
+                self.apply_change(
+                    update.with_op(change),
+                    seen,
+                    *kind,
+                    &mut budget,
+                    &mut last_place,
+                );
+            }
         }
 
         self.note_renewals(update.id, renewable);
@@ -638,13 +648,14 @@ impl Store {
     }
 
     /// Applies a single change, which replaces the values that `seen` covers. If `kind` is given, the change
-    /// also clears the key's collections of all other kinds.
+    /// also clears the key's collections of all other kinds. See [`KeyRow::apply`] for `last_place`.
     fn apply_change(
         &mut self,
         update: AppliedUpdate<'_, StoreOp>,
         seen: &Timestamp,
         kind: Option<ValueKind>,
         budget: &mut Budget,
+        last_place: &mut Option<Place>,
     ) {
         let key = update.op.key();
         if let Some(prefix) = update.op.deleted_prefix() {
@@ -652,12 +663,10 @@ impl Store {
         }
 
         let zone_rows = self.limits.zone_rows;
-        if !update.op.is_removal() {
-            self.keys.prepare_write(key.to_owned(), update.ts, zone_rows);
-        }
+        let written = (!update.op.is_removal()).then_some(update.ts);
         let mut has_collections = false;
-        self.change(key, |key_row, collections| {
-            key_row.apply(update, seen, collections, zone_rows);
+        self.write_or_change(key, written, |key_row, collections| {
+            key_row.apply(update, seen, collections, zone_rows, last_place);
             has_collections = key_row.stats.is_some();
         });
 
@@ -666,10 +675,25 @@ impl Store {
         }
     }
 
-    /// Changes the main row of a key, if it exists. Then updates the indexes, and removes the row if it is
-    /// empty.
+    /// Changes the main row of a key, if it exists.
     fn change(&mut self, key: &str, change: impl FnOnce(&mut KeyRow, &mut Collections)) {
-        let Some(key_row) = self.keys.rows.get_mut(key) else { return };
+        self.write_or_change(key, None, change);
+    }
+
+    /// Changes the main row of a key. `written` is the timestamp of a write, for which a missing row is
+    /// created. Then updates the indexes, and removes the row if it is empty.
+    fn write_or_change(
+        &mut self,
+        key: &str,
+        written: Option<&Timestamp>,
+        change: impl FnOnce(&mut KeyRow, &mut Collections),
+    ) {
+        let key_row = match written {
+            Some(ts) => Some(self.keys.prepare_write(key.into(), ts, self.limits.zone_rows)),
+            None => self.keys.rows.get_mut(key),
+        };
+        let Some(key_row) = key_row else { return };
+
         let counter_rows = self.limits.counter_rows;
         let is_long = |key_row: &KeyRow| {
             key_row.stats.as_ref().is_some_and(|stats| stats.foldable_rows() > counter_rows)
@@ -847,12 +871,16 @@ impl KeyStats {
 
 impl KeyRow {
     /// Applies a single change to this key. It replaces the values that `seen` covers.
+    ///
+    /// A push leaves its place in `last_place`. That saves the search for it, if the next change appends to
+    /// the same list.
     fn apply(
         &mut self,
         original: AppliedUpdate<'_, StoreOp>,
         seen: &Timestamp,
         collections: &mut Collections,
         zone_rows: usize,
+        last_place: &mut Option<Place>,
     ) {
         // Cap the time, so that a client's wrong clock cannot make a value look like a place in a lock's
         // queue.
@@ -901,10 +929,12 @@ impl KeyRow {
             StoreOp::Push { key, value, .. } | StoreOp::PushBetween { key, value, .. } => {
                 let stats = &mut self.clear_text_for_collection(update).list;
                 let (first, next) = first_place(original);
-                let last =
-                    collections.lists.places_in_run(key, &first, next, update.id).next_back();
+                let last = last_place.take().or_else(|| {
+                    collections.lists.places_in_run(key, &first, next, update.id).next_back()
+                });
                 let place = last.map_or(first, |last| Place::between(Some(&last), next, update.id));
                 collections.lists.write(update, (key, &place), stats, zone_rows, |_| value.clone());
+                *last_place = Some(place);
             }
             StoreOp::Remove { key, element } => {
                 let Some(stats) = &mut self.stats else { return };

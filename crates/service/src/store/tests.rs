@@ -98,6 +98,37 @@ fn operations_read_few_rows_of_a_large_collection() {
     }
 }
 
+/// Replicas of different releases must agree on each place, whether they search for it or not.
+#[test]
+fn places_of_a_batch_depend_only_on_its_pushes_to_that_list() {
+    let front = StoreOp::PushBetween {
+        key: key(),
+        value: name(0),
+        after: None,
+        before: None,
+        ttl_ms: None,
+    };
+    let changes = [push(1), push(2), push(3), front, push(4), push(5)];
+    let lists = |changes: Vec<StoreOp>| {
+        let mut store = filled(3, push);
+        let batch = StoreOp::Batch { conditions: Vec::new(), changes };
+        with_update(4, 3, &batch, |update| store.apply(update));
+        [key(), "other".into()].map(|key| store.value(&key))
+    };
+    let to_other = |change: &StoreOp| {
+        matches!(change, StoreOp::Push { .. }).then(|| moved(change.clone(), "other"))
+    };
+
+    let in_a_row =
+        lists(changes.iter().cloned().chain(changes.iter().filter_map(to_other)).collect());
+    let alternating = lists(
+        changes.iter().flat_map(|one| [Some(one.clone()), to_other(one)]).flatten().collect(),
+    );
+
+    assert_eq!(in_a_row, alternating);
+    assert_eq!(in_a_row.map(|list| list.unwrap().element_count()), [Some(9), Some(5)]);
+}
+
 #[test]
 fn batch_reads_an_unseen_collection_once() {
     for changes in [[StoreOp::Delete(key()), add(1)], [add(1), push(1)], [add(1), add(2)]] {
@@ -1533,10 +1564,10 @@ fn on_disk(store: &Store) -> (Store, Arc<CountingDisk>) {
         scope: None,
         encoding,
         visit: &mut |name, table| {
-            let table = table.detach();
-            lengths.insert(name.to_owned(), table.len());
+            let (name, table) = (name.to_string(), table.detach());
+            lengths.insert(name.clone(), table.len());
             disk.rows.extend(
-                table.changes(&prefix(name)).map(|(key, row)| (key, row.unwrap().unwrap())),
+                table.changes(&prefix(&name)).map(|(key, row)| (key, row.unwrap().unwrap())),
             );
         },
     });
@@ -1548,7 +1579,10 @@ fn on_disk(store: &Store) -> (Store, Arc<CountingDisk>) {
     store.tables(&mut Tables {
         scope: None,
         encoding,
-        visit: &mut |name, table| table.attach(&rows, &prefix(name), lengths[name]),
+        visit: &mut |name, table| {
+            let name = name.to_string();
+            table.attach(&rows, &prefix(&name), lengths[&name]);
+        },
     });
     (store, disk)
 }

@@ -48,9 +48,9 @@ pub(super) struct DeletedRange<'a, K> {
 }
 
 impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
-    /// Records a coming write with this timestamp in the key's zone, and creates the row if it is missing. A
-    /// zone with more than `zone_rows` rows is split in half first.
-    pub fn prepare_write(&mut self, key: K, ts: &Timestamp, zone_rows: usize) {
+    /// Records a coming write with this timestamp in the key's zone, and returns the row, which it creates if
+    /// it is missing. A zone with more than `zone_rows` rows is split in half first.
+    pub fn prepare_write(&mut self, key: K, ts: &Timestamp, zone_rows: usize) -> &mut V {
         let Some((first, zone)) = self.zones.range_mut(..=&key).next_back() else {
             // The key precedes all zones, so extend the first zone down to it, or create one.
             let first = self.zones.pop_first().map(|(_, zone)| zone);
@@ -66,10 +66,10 @@ impl<K: Key + Datum, V: Datum + Default> ZonedTable<K, V> {
             return self.prepare_write(key, ts, zone_rows);
         }
 
-        let len = self.rows.len();
-        self.rows.or_default(key);
-        zone.rows += self.rows.len() - len;
+        let (row, is_new) = self.rows.get_or_add(key);
+        zone.rows += usize::from(is_new);
         zone.written.merge(ts);
+        row
     }
 
     /// Removes a row that exists.

@@ -266,7 +266,7 @@ impl ChangeStats {
         if service_rows > self.estimate_at {
             self.estimate_at = service_rows + service_rows / 4;
             self.estimated_bytes = 0;
-            let visit = &mut |_: &str, table: &mut dyn AnyTable| {
+            let visit = &mut |_: fmt::Arguments<'_>, table: &mut dyn AnyTable| {
                 self.estimated_bytes += table.estimate_changed_bytes();
             };
             let service = replica.value().service();
@@ -393,13 +393,13 @@ pub fn verify_tables(replica: &mut DurableState) -> Result<(), StorageError> {
 struct TableName<'a> {
     /// [`PROTOCOL`] or [`SERVICE`].
     owner: u8,
-    text: &'a str,
+    text: fmt::Arguments<'a>,
 }
 
 impl TableName<'_> {
     fn prefix(self) -> Vec<u8> {
         let mut prefix = vec![self.owner];
-        self.text.encode(&mut prefix);
+        self.text.to_string().encode(&mut prefix);
         prefix
     }
 }
@@ -411,12 +411,13 @@ fn for_each_table(
 ) {
     let service = replica.value().service();
     let encoding = service.encoding;
-    let visit = &mut |text: &str, table: &mut dyn AnyTable| {
+    let visit = &mut |text: fmt::Arguments<'_>, table: &mut dyn AnyTable| {
         call(TableName { owner: PROTOCOL, text }, table)
     };
     replica.own_tables(&mut Tables { encoding, scope: Some(service), visit });
-    let visit =
-        &mut |text: &str, table: &mut dyn AnyTable| call(TableName { owner: SERVICE, text }, table);
+    let visit = &mut |text: fmt::Arguments<'_>, table: &mut dyn AnyTable| {
+        call(TableName { owner: SERVICE, text }, table)
+    };
     replica.value_tables(&mut Tables { encoding, scope: Some(service), visit });
 }
 
@@ -425,11 +426,11 @@ fn check_names(replica: &mut DurableState) -> Result<(), StateError> {
     let mut prefixes = BTreeSet::new();
     let mut result = Ok(());
     for_each_table(replica, &mut |name, _| {
-        if name.text.len() > NAME_BYTES_MAX || !prefixes.insert(name.prefix()) {
+        let text = name.text.to_string();
+        if text.len() > NAME_BYTES_MAX || !prefixes.insert(name.prefix()) {
             result = Err(unwritable(format_args!(
                 "`Service::tables` must give each table its own name of at most {NAME_BYTES_MAX} \
-                 bytes, but uses {:?}",
-                name.text
+                 bytes, but uses {text:?}"
             )));
         }
     });

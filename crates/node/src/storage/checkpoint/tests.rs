@@ -54,8 +54,9 @@ struct State {
 fn with_any_table<T>(table: &mut Table<u8, u32>, call: impl FnOnce(&mut dyn AnyTable) -> T) -> T {
     let mut call = Some(call);
     let mut result = None;
-    let visit =
-        &mut |_: &str, table: &mut dyn AnyTable| result = call.take().map(|call| call(table));
+    let visit = &mut |_: fmt::Arguments<'_>, table: &mut dyn AnyTable| {
+        result = call.take().map(|call| call(table))
+    };
     Tables { encoding: Encoding::Compact, scope: None, visit }.add("", table);
     result.expect("the table was visited")
 }

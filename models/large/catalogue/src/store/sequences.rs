@@ -592,7 +592,7 @@ impl Run {
             encoding: Store::ENCODING,
             visit: &mut |name, table| {
                 if table.detach().len() > 0 {
-                    filled.push(name.to_owned());
+                    filled.push(name.to_string());
                 }
             },
         });
