@@ -97,7 +97,7 @@ pub enum Output {
         ts: Timestamp,
     },
     /// The session has caught up.
-    CaughtUp(CausalContext),
+    CaughtUp(Box<CausalContext>),
     /// The status of each replica by its id. `None` if the replica has not answered, or the id is unused.
     Statuses(Vec<Option<Status>>),
     /// The operation has no further result.

@@ -298,6 +298,18 @@ mod tests {
         assert_eq!((before, answer(&mut host, 5 * SECOND, own_update())), (None, Some(1)));
     }
 
+    /// A token has the time, from which clients count their deadlines.
+    #[test]
+    fn clock_that_has_jumped_is_compared_first() {
+        let mut host = host();
+        host.clock.set_peers(MS, host.cx.machine.node(), &[PEER]);
+        let before = answer(&mut host, MS, own_update());
+
+        host.clock.set_own(MS, 9_000_000);
+
+        assert_eq!((before, answer(&mut host, MS, own_update())), (Some(1), None));
+    }
+
     #[test]
     fn error_reaches_the_driver() {
         let mut host = host();

@@ -17,7 +17,6 @@ use chinwag_proto::{
     causal::{GossipWindow, ReplicaId},
     node::ReplicaNode,
 };
-use std::mem;
 use tracing::debug;
 
 impl Host {
@@ -28,7 +27,7 @@ impl Host {
             return Ok(());
         }
 
-        let mut fx = mem::take(&mut self.spare_effects);
+        let mut fx = self.spare_effects.take().unwrap_or_default();
         // A pending reconfiguration command expires unless it is sent again. Members also send routine
         // commands for garbage collection (*renewals*, see `durability/retention.rs`). These must not keep a
         // pending reconfiguration alive.
@@ -85,8 +84,11 @@ impl Host {
         self.subscribers.on_processed(&mut fx.processed);
         self.cx.outbox.messages_mut().append(&mut fx.sends);
 
-        debug_assert!(fx == Effects::default(), "the next step would repeat an effect of this one");
-        self.spare_effects = fx;
+        debug_assert!(
+            *fx == Effects::default(),
+            "the next step would repeat an effect of this one"
+        );
+        self.spare_effects = Some(fx);
         Ok(())
     }
 

@@ -260,6 +260,7 @@ impl Codec {
         self.read_payload(header, reader)
     }
 
+    #[inline]
     fn read_payload(
         &self,
         header: Header,
@@ -295,6 +296,7 @@ impl Codec {
     }
 
     /// Returns the header of a packet, and a reader for its payload.
+    #[inline]
     fn read_header<'a>(&self, bytes: &'a [u8]) -> Result<(Header, Reader<'a>), DecodeError> {
         let mut reader = Reader::new(bytes, self.membership, self.service);
         let mut header: Header = reader.take_at_most(HEADER_BYTES_MAX)?;

@@ -309,6 +309,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Decodes a value without looking at more than this number of bytes.
+    #[inline]
     pub fn take_at_most<T: DeserializeOwned>(
         &mut self,
         bytes_max: usize,

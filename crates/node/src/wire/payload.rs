@@ -145,6 +145,7 @@ fn kind_of_message(message: &Message<impl Service>) -> Kind {
 }
 
 /// Reads and validates the payload of this kind, if this sender may send it.
+#[inline]
 pub(super) fn read(
     codec: &Codec,
     reader: &mut Reader<'_>,
@@ -169,6 +170,7 @@ pub(super) fn read(
 }
 
 /// Reads the outline of a packet of this kind, if this sender may send it.
+#[inline]
 pub(super) fn read_outline(
     reader: &mut Reader<'_>,
     sender: Sender,

@@ -19,6 +19,7 @@ impl Signer {
     /// Signs a timestamp together with further fields. The first field must name the kind of the signed text.
     ///
     /// Zero entries are not signed, so that a signature stays valid when new members make timestamps longer.
+    #[inline]
     pub fn sign(&self, secret: ClusterSecret, fields: &[&[u8]], ts: &Timestamp) -> Signature {
         let mut cached = self.0.borrow_mut();
         cached.take_if(|(known, _)| *known != secret);

@@ -251,7 +251,7 @@ impl AsyncConnection {
         else {
             unreachable!("a catch-up ends with its context")
         };
-        Ok(context)
+        Ok(*context)
     }
 
     /// Catches up until the session has seen the updates in the context of a causal update.
@@ -263,7 +263,7 @@ impl AsyncConnection {
         let Output::CaughtUp(context) = self.execute(Operation::CatchUpWith(context)).await? else {
             unreachable!("a catch-up ends with its context")
         };
-        Ok(context)
+        Ok(*context)
     }
 
     pub(crate) async fn synchronize(&self) -> Result<(), ClientError> {

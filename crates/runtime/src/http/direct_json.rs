@@ -297,6 +297,7 @@ impl Visitor<'_> for FieldIndex {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::http::typed_json::Typed;
     use chinwag_node::protocol::{ErasedOp, ServiceVTable};
     use chinwag_service::store::Store;
     use serde::{Deserialize, Serialize};
@@ -335,9 +336,9 @@ mod tests {
         let batch = format!(r#"{{"batch":{{"conditions":[],"changes":{changes}}}}}"#);
         let store = ServiceVTable::for_service::<Store>();
 
-        let op = store.scope(|| read::<ErasedOp>(batch.as_bytes()));
+        let op = store.scope(|| read::<Typed<ErasedOp>>(batch.as_bytes()));
 
-        assert_eq!(op, Some(json::parse_data(store, batch.as_bytes()).unwrap()));
+        assert_eq!(op, Some(Typed(json::parse_data(store, batch.as_bytes()).unwrap())));
         for text in PLAIN.map(str::as_bytes) {
             assert_eq!(read::<Any>(text), Some(json::parse(text).unwrap()));
         }

@@ -17,6 +17,7 @@ use crate::{
         session_tokens::{SessionTokens, json_response, parse_tokens},
         sessions::Sessions,
         store,
+        typed_json::Typed,
         versions::ClientVersion,
     },
     server::shared_host::Turn,
@@ -62,7 +63,7 @@ struct Found {
 }
 
 /// One session in the response: its token, its context and its answers.
-type Written = Option<(String, String, Vec<Option<ErasedAnswer>>)>;
+type Written = Option<(String, String, Vec<Option<Typed<ErasedAnswer>>>)>;
 
 /// Tries a query that the client may send. Returns the answer, its encoded size in bytes, and the token.
 pub async fn query(
@@ -153,10 +154,11 @@ fn parse(
     text: &[u8],
 ) -> Result<Vec<(String, Vec<Option<ErasedQuery>>)>> {
     let parse_all = || direct_json::read(text).or_else(|| json::parse(text).ok());
-    let parsed: Option<Vec<(String, Vec<ErasedQuery>)>> = service.scope(parse_all);
+    let parsed: Option<Vec<(String, Vec<Typed<ErasedQuery>>)>> = service.scope(parse_all);
     if let Some(sessions) = parsed {
+        let valid = |Typed(query)| Some(query);
         let all_valid =
-            |(tokens, queries): (_, Vec<_>)| (tokens, queries.into_iter().map(Some).collect());
+            |(tokens, queries): (_, Vec<_>)| (tokens, queries.into_iter().map(valid).collect());
         return Ok(sessions.into_iter().map(all_valid).collect());
     }
 
@@ -244,7 +246,7 @@ fn answer_all(turn: Turn<'_>, sessions: &[Asked]) -> (Vec<Option<Found>>, usize)
 
 /// Writes the body of the response. An answer that the client could not read becomes `null`.
 fn write(version: &ClientVersion, found: Vec<Option<Found>>) -> Result<Vec<u8>> {
-    let migrate = |answer: Option<_>| version.answer(answer?).ok();
+    let migrate = |answer: Option<_>| version.answer(answer?).ok().map(Typed);
     let mut sessions: Vec<Written> = Vec::with_capacity(found.len());
     for found in found {
         sessions.push(found.map(|Found { answers, ts, token }| {

@@ -13,7 +13,7 @@
 //! - Health: `readiness.rs`, `local_replica.rs`.
 //! - Sessions: `sessions.rs` (the pool), `session_tokens.rs`, `cookies.rs`, `unreachable.rs`.
 //! - Request headers: `idempotency.rs`, `preconditions.rs`, `versions.rs`, `strict.rs`.
-//! - Request bodies: `direct_json.rs`.
+//! - JSON: `direct_json.rs` (requests), `typed_json.rs`.
 //! - Responses: `bodies.rs`, `problem.rs` (errors), `description.rs` (OpenAPI).
 //! - Web pages: `pages.rs` (monitoring), `data_page/` (the key browser).
 
@@ -49,6 +49,7 @@ mod sessions;
 mod socket_owner;
 mod store;
 mod strict;
+mod typed_json;
 mod unreachable;
 mod versions;
 mod watch;

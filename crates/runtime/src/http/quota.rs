@@ -69,6 +69,10 @@ impl Quota {
 
     fn semaphore(&self, name: &str) -> Arc<Semaphore> {
         let mut tokens = self.tokens.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(known) = tokens.get(name) {
+            return Arc::clone(known);
+        }
+
         let new = || Arc::new(Semaphore::new(self.token_max));
         Arc::clone(tokens.entry(name.to_owned()).or_insert_with(new))
     }

@@ -126,7 +126,10 @@ impl Router {
         };
 
         let mut response = result.into_response();
-        response.headers_mut().insert(SERVICE_VERSION, versions::header(version.table()));
+        // `middleware.rs` adds the server's own version to each response that names none.
+        if version.table() != api.service() {
+            response.headers_mut().insert(SERVICE_VERSION, versions::header(version.table()));
+        }
         Ok(response)
     }
 

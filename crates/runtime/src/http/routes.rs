@@ -17,6 +17,7 @@ use crate::http::{
     session_tokens::SessionTokens,
     sessions::{KEY_OVERHEAD_BYTES, Session, Sessions},
     store,
+    typed_json::Typed,
     versions::ClientVersion,
 };
 use axum::{
@@ -88,7 +89,7 @@ pub async fn query(call: Call<'_>, version: &ClientVersion, body: Body) -> Resul
     }
 
     run_query(call, query, |answer, seen| {
-        let answer = version.answer(answer)?;
+        let answer = Typed(version.answer(answer)?);
         let context = api.service().is::<Store>().then(|| seen.context().to_string());
         let body = json::write_data(version.table(), &Answered { answer, context, next: None });
         Ok(seen.respond(json_body(body)?))
@@ -105,7 +106,7 @@ async fn parse_body<P: Part>(
 ) -> Result<Erased<P>> {
     let service = version.table();
     let parse = || match service.scope(|| direct_json::read(text)) {
-        Some(parsed) => Ok(parsed),
+        Some(Typed(parsed)) => Ok(parsed),
         None => json::parse_data(service, text),
     };
     api.convert(rights.token_name(), text.len(), parse).await.map_err(Problem::invalid)

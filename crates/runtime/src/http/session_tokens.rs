@@ -149,5 +149,5 @@ pub fn parse_tokens(text: &str) -> Option<Vec<SessionToken>> {
 }
 
 fn split_tokens(text: &str) -> impl Iterator<Item = &str> {
-    text.split(',').map(str::trim).filter(|token| !token.is_empty())
+    text.split(',').map(str::trim_ascii).filter(|token| !token.is_empty())
 }

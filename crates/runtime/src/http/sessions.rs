@@ -129,12 +129,13 @@ impl Reusable for PooledConnection {
     }
 }
 
-/// A borrowed session, which starts without dependencies. Dropping it returns it to the pool.
+/// A borrowed session, which starts without dependencies. Dropping it returns it to the pool. Its rare parts
+/// are boxed, because a request moves it a dozen times.
 pub struct Session {
     connection: Option<PooledConnection>,
     sessions: Arc<Sessions>,
     /// The stranded updates that the server knew when it lent the session.
-    stranded: Option<Timestamp>,
+    stranded: Option<Box<Timestamp>>,
     /// Whether a large answer may still arrive. An idle session reads no messages, so it would keep that
     /// answer in memory. Such a session is therefore closed instead of returned.
     may_get_answer: bool,
@@ -142,7 +143,7 @@ pub struct Session {
     loss_count: u64,
     _turn: Permit,
     _quorum_turn: Option<Permit>,
-    unserved: Option<Unserved>,
+    unserved: Option<Box<Unserved>>,
 }
 
 /// The part of a [`Session`] whose tokens have updates that the server has not served yet.
@@ -316,7 +317,7 @@ impl Sessions {
             if needs_quorum { Some(take_turn(&self.quorum_turns, rights).await?) } else { None };
 
         let mut session = self.begin(rights).await?;
-        session.unserved = token_turn.map(|turn| Unserved { needed, _turn: turn });
+        session.unserved = token_turn.map(|turn| Box::new(Unserved { needed, _turn: turn }));
         session._quorum_turn = quorum_turn;
 
         let merged = merge(&session)?;
@@ -384,7 +385,7 @@ impl Sessions {
             loss_count: connection.with_session(|session| session.loss_count()),
             connection: Some(connection),
             sessions: Arc::clone(self),
-            stranded,
+            stranded: stranded.map(Box::new),
             may_get_answer: false,
             _turn: turn,
             _quorum_turn: None,
@@ -657,7 +658,7 @@ impl Drop for Session {
     fn drop(&mut self) {
         if let Some(connection) = self.connection.take() {
             let stranded = connection.with_session(|session| session.stranded_updates());
-            if stranded != self.stranded {
+            if stranded.as_ref() != self.stranded.as_deref() {
                 *lock(&self.sessions.stranded) = stranded;
             }
 

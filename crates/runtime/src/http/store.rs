@@ -290,5 +290,5 @@ fn direction(is_backward: bool) -> Direction {
 }
 
 fn respond_with_elements(answer: ErasedAnswer, seen: SessionTokens) -> Result {
-    Ok(seen.respond(json_body(json::write_data(answer.service(), &answer))?))
+    Ok(seen.respond(json_body(json::write(answer.get::<Store>()))?))
 }

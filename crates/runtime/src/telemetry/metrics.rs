@@ -395,7 +395,6 @@ impl Metrics {
         me: ReplicaId,
         membership: Membership,
         state: &ReplicaState,
-        readiness: Readiness,
     ) {
         let gauges = &self.gauges;
         let replica = &state.durable;
@@ -405,12 +404,6 @@ impl Metrics {
         gauges.failed.set(gauge_value(replica.failed_records().count() as u64));
         gauges.pending.set(gauge_value(replica.pending_count() as u64));
         gauges.executed.set(gauge_value(replica.executed_count() as u64));
-
-        for each in Readiness::ALL {
-            let gauge =
-                gauges.readiness.get_or_create_owned(&[("state", label_value(each.label()))]);
-            gauge.set((each == readiness).into());
-        }
 
         let peers = (0..).map(ReplicaId).zip(lags(me, membership, state));
         for (peer, lag) in peers.filter(|(peer, _)| *peer != me && membership.is_member(*peer)) {
@@ -425,6 +418,13 @@ impl Metrics {
                 .held
                 .get_or_create_owned(&[("origin", format!("{origin:?}"))])
                 .set(gauge_value(count));
+        }
+    }
+
+    pub(crate) fn set_readiness(&self, readiness: Readiness) {
+        for each in Readiness::ALL {
+            let label = [("state", label_value(each.label()))];
+            self.gauges.readiness.get_or_create_owned(&label).set((each == readiness).into());
         }
     }
 }

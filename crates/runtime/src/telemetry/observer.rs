@@ -217,7 +217,7 @@ impl<C: Clock> Telemetry<C> {
         }
     }
 
-    fn sample(&mut self, now: Duration, state: &ReplicaState, readiness: Readiness) {
+    fn sample(&mut self, now: Duration, state: &ReplicaState) {
         self.sample_at = now + SAMPLE_INTERVAL;
 
         self.blocked_since.retain(|id, _| state.causal.waiting.contains_key(id));
@@ -228,7 +228,7 @@ impl<C: Clock> Telemetry<C> {
             .map_or(Duration::ZERO, |since| now.saturating_sub(*since));
         self.metrics.oldest_blocked.set(oldest.as_secs_f64());
 
-        self.metrics.sample(&self.names, self.me, self.membership, state, readiness);
+        self.metrics.sample(&self.names, self.me, self.membership, state);
         for (peer, (differs, at)) in &self.audits {
             self.metrics.set_audit_result(self.names.get(*peer), *differs, now.saturating_sub(*at));
         }
@@ -447,10 +447,11 @@ impl<C: Clock + Send + 'static> Observer for Telemetry<C> {
 
         let changed = self.readiness != Some(readiness);
         if changed {
+            self.metrics.set_readiness(readiness);
             self.report_readiness(readiness);
         }
         if changed || now >= self.sample_at {
-            self.sample(now, state, readiness);
+            self.sample(now, state);
         }
     }
 

@@ -385,7 +385,7 @@ impl Gateway {
 /// Returns the result of a catch-up.
 fn into_context(output: Output) -> CausalContext {
     match output {
-        Output::CaughtUp(context) => context,
+        Output::CaughtUp(context) => *context,
         other => panic!("catching up ends with {other:?}"),
     }
 }

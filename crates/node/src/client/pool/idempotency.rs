@@ -35,7 +35,7 @@ pub fn parse_idempotency_key(
     };
 
     // A header cannot contain a line break, so nobody can craft a key that collides with another owner's.
-    let name = format!("{owner}\n{client}");
+    let name = [owner, "\n", client].concat();
     Ok(IdempotencyKey { name, number, operation: digest(op, source)?, version: None })
 }
 

@@ -12,7 +12,8 @@ use std::{
 /// `unindexed`.
 #[derive(Default)]
 pub(super) struct AttemptsTable {
-    all: BTreeMap<u64, Attempts>,
+    /// Boxed, because the map shifts its entries whenever the oldest request ends.
+    all: BTreeMap<u64, Box<Attempts>>,
     deadlines: BTreeSet<Deadline>,
     /// The requests that may have changed since [`AttemptsTable::reindex`]. Those with a failure stay here,
     /// so that [`AttemptsTable::with_failures`] need not look at the others.
@@ -29,7 +30,7 @@ struct Deadline {
 impl AttemptsTable {
     /// Adds a request that is not in the table yet.
     pub fn insert(&mut self, number: u64, attempts: Attempts) {
-        let earlier = self.all.insert(number, attempts);
+        let earlier = self.all.insert(number, Box::new(attempts));
         assert!(earlier.is_none(), "two requests in flight have the same number");
         self.unindexed.insert(number);
     }
@@ -128,7 +129,7 @@ impl AttemptsTable {
 
 /// Gives read access only, because each change must go through [`AttemptsTable::get_mut`].
 impl Deref for AttemptsTable {
-    type Target = BTreeMap<u64, Attempts>;
+    type Target = BTreeMap<u64, Box<Attempts>>;
 
     fn deref(&self) -> &Self::Target {
         &self.all

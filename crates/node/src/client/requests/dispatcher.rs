@@ -74,6 +74,8 @@ pub(in crate::client) struct Dispatcher {
     /// flush reports it.
     failure: Option<ClientError>,
     completions: VecDeque<Completion>,
+    /// Empty lists for the effects of the next step, so that steps do not allocate them.
+    spare_effects: Option<Box<Effects>>,
 }
 
 /// What the dispatcher remembers about a request that waits in the protocol's outbox, and has no number yet.
@@ -100,6 +102,7 @@ impl Dispatcher {
             submitted: 0,
             failure: None,
             completions: VecDeque::new(),
+            spare_effects: None,
         }
     }
 
@@ -183,7 +186,7 @@ impl Dispatcher {
 
     /// Returns the last refusal of the oldest refused request in flight.
     pub fn last_refusal(&self) -> Option<Refusal> {
-        self.attempts.values().find_map(Attempts::last_refusal)
+        self.attempts.values().find_map(|attempts| attempts.last_refusal())
     }
 
     /// Returns the addresses to which the request of an operation was sent.
@@ -197,7 +200,9 @@ impl Dispatcher {
         // The protocol treats a session token as a message from another client, whose only effect is to merge
         // the timestamp.
         let told = Message::Tell { ts: seen.clone(), body: Vec::new() };
-        self.handle(Input::Message(Sender::FrontEnd(self.front_end.id), told));
+        let mut fx = self.handle(Input::Message(Sender::FrontEnd(self.front_end.id), told));
+        fx.events.clear();
+        self.keep_spare(fx);
     }
 
     /// Makes all later updates belong at least to this period.
@@ -220,8 +225,11 @@ impl Dispatcher {
         self.state = self.front_end.resume(seen, next.serial.number);
         self.front_end.on_period(&mut self.state, period);
 
-        self.attempts = AttemptsTable::default();
-        self.waiters = Waiters::default();
+        // Empty tables keep their memory for the next request.
+        if !self.attempts.is_empty() || !self.waiters.is_empty() {
+            self.attempts = AttemptsTable::default();
+            self.waiters = Waiters::default();
+        }
         self.failure = None;
     }
 
@@ -819,41 +827,51 @@ impl Dispatcher {
     }
 
     /// Runs the protocol's handler, and returns its effects without carrying them out.
-    fn handle(&mut self, input: Input) -> Effects {
+    fn handle(&mut self, input: Input) -> Box<Effects> {
         #[cfg(feature = "seeded-bugs")]
         if let Some(steps) = crate::seeded_bugs::steps() {
-            return steps.client(&self.front_end, &mut self.state, input);
+            return Box::new(steps.client(&self.front_end, &mut self.state, input));
         }
-        let mut fx = Effects::default();
+        let mut fx = self.spare_effects.take().unwrap_or_default();
         self.front_end.handle(&mut self.state, input, &mut fx);
         fx
     }
 
+    /// Keeps the lists of a step whose effects have been carried out.
+    fn keep_spare(&mut self, fx: Box<Effects>) {
+        debug_assert!(
+            *fx == Effects::default(),
+            "the next step would repeat an effect of this one"
+        );
+        self.spare_effects = Some(fx);
+    }
+
     /// Passes an input to the protocol, and carries out the resulting sends, timers and events.
     fn step(&mut self, cx: &mut SessionParts<'_>, input: Input) {
-        let fx = self.handle(input);
+        let mut fx = self.handle(input);
 
         let mut receivers = BTreeMap::new();
-        for (to, message) in fx.sends {
+        for (to, message) in fx.sends.drain(..) {
             self.send(cx, to, &message, &mut receivers);
         }
 
-        for timer in fx.start_timers {
+        for timer in fx.start_timers.drain(..) {
             if let Timer::Retry { number } = timer
                 && let Some(attempts) = self.attempts.get_mut(number)
             {
                 attempts.start_round(cx.now, cx.setup.retry_after);
             }
         }
-        for timer in fx.cancel_timers {
+        for timer in fx.cancel_timers.drain(..) {
             if let Timer::Retry { number } = timer {
                 self.attempts.remove(number);
             }
         }
 
-        for event in fx.events {
+        for event in fx.events.drain(..) {
             self.complete(event);
         }
+        self.keep_spare(fx);
         self.attempts.reindex();
     }
 

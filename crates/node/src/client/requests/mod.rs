@@ -699,7 +699,8 @@ impl Requests {
                     return Ok(Progress::Waits(task));
                 }
 
-                self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.verifier))));
+                let context = Box::new(self.context(cx.replicas, cx.verifier));
+                self.complete(id, Ok(Output::CaughtUp(context)));
                 Ok(Progress::LeftQueue)
             }
             Task::CatchUpWith(ref context) => {
@@ -707,7 +708,8 @@ impl Requests {
                     return Ok(Progress::Waits(task));
                 }
 
-                self.complete(id, Ok(Output::CaughtUp(self.context(cx.replicas, cx.verifier))));
+                let context = Box::new(self.context(cx.replicas, cx.verifier));
+                self.complete(id, Ok(Output::CaughtUp(context)));
                 Ok(Progress::LeftQueue)
             }
             Task::Synchronize => self.run_synchronize(cx, id),
@@ -1195,7 +1197,8 @@ impl Requests {
 
     /// Returns the operations that have timed out, or can no longer succeed.
     fn failed(&self, cx: &SessionParts<'_>) -> BTreeSet<OperationId> {
-        let mut failed: BTreeSet<_> = self.dispatcher.hopeless_operations(cx).collect();
+        let mut failed = BTreeSet::new();
+        failed.extend(self.dispatcher.hopeless_operations(cx));
 
         // No request can be sent. A round of status requests continues, because it ignores the route.
         if cx.replicas.address_error().is_some() {
