@@ -147,13 +147,20 @@ fn default_version(service: &ServiceVTable) -> Option<&'static str> {
 }
 
 fn version_required(service: &ServiceVTable, found: &str) -> Problem {
-    let own = name(service);
-    let reason = format!(
-        "this request names {found}, and the server has version {own} of the service {}. In the header \
-         `Chinwag-Service-Version`, name the version for which the client was written, which can be an \
-         earlier one. A watch and the client for Python also take `{PARAMETER}`, and the client for \
-         JavaScript `serviceVersion`",
-        service.name()
-    );
+    let reason = if service.is::<Store>() {
+        format!(
+            "this request names {found}, but the service is the store, whose clients name none. Leave out \
+             the header `Chinwag-Service-Version`, or `{PARAMETER}` or `serviceVersion`"
+        )
+    } else {
+        format!(
+            "this request names {found}, and the server has version {} of the service {}. In the header \
+             `Chinwag-Service-Version`, name the version for which the client was written, which can be an \
+             earlier one. A watch and the client for Python also take `{PARAMETER}`, and the client for \
+             JavaScript `serviceVersion`",
+            service.version,
+            service.name()
+        )
+    };
     Problem::new(StatusCode::BAD_REQUEST, "version_required", reason)
 }

@@ -205,7 +205,7 @@ impl Default for Metrics {
         let api = ApiMetrics::default();
         api.register(r);
 
-        Self {
+        let metrics = Self {
             registry: registry.into(),
             api,
             received,
@@ -226,7 +226,10 @@ impl Default for Metrics {
             disk,
             gauges,
             engine,
-        }
+        };
+        // The first commit comes only after the whole journal has been replayed.
+        metrics.set_readiness(Readiness::Recovering);
+        metrics
     }
 }
 
@@ -453,4 +456,16 @@ pub(super) fn encode(registry: &Registry) -> String {
 
 fn gauge_value(count: u64) -> i64 {
     i64::try_from(count).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replica_is_recovering_before_its_first_commit() {
+        let text = Metrics::default().text();
+
+        assert!(text.contains("chinwag_replica_state{state=\"recovering\"} 1\n"), "{text}");
+    }
 }

@@ -148,6 +148,8 @@ fn store_and_other_services_share_no_version() {
 
     let refused = |version| json!([400, version, "version_required"]);
     assert_eq!(found, [json!([200, "kv", null]), refused("kv"), refused("1")]);
+    let message = store.ask(0, "GET kv/door", &[(VERSION, "9")], "").body["message"].to_string();
+    assert!(message.contains("Leave out the header"), "{message}");
 }
 
 #[test]
