@@ -129,7 +129,9 @@ def bursts(stage: Stage, prefix: str = "") -> None:
     def get(n: int) -> Forms:
         return Forms(call("get", f"k{n}"), words(f"GET k{n}"))
 
-    stage.compare(f"{prefix}puts at once, each", put, count=size, callers=size, interfaces=["JavaScript"])
+    stage.compare(
+        f"{prefix}puts at once, each", put, count=size, callers=size, interfaces=["JavaScript"], settles=True
+    )
     stage.compare(f"{prefix}gets at once, each", get, count=size, callers=size, interfaces=["JavaScript"])
 
 
