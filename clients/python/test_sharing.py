@@ -454,11 +454,13 @@ class FirstTryTests(ProxyTests):
         await until(lambda: not client._transport().shared_queries.queues)  # type: ignore[union-attr]
 
     async def test_each_caller_keeps_its_own_timeout(self) -> None:
+        self.enterContext(mock.patch("chinwag._shared_queries._PATIENCE", 60))
         resume = self.hold("queries", "query")
         patient = self.start_gets(self.client)
 
         with self.assertRaises(Unavailable):
             await self.client.with_session(self.client.session, timeout=1).get("a")
+        self.assertEqual([body for body in self.proxy.bodies("query") if body.get("get") in self.keys], [])
         resume.set()
 
         self.assertEqual(await asyncio.gather(*patient), [None] * 10)

@@ -36,6 +36,9 @@ _UNWATCHED_MAX = 0.25
 #: Seconds after which a request is given up, unless its server is busy. Sending its queries again adds load.
 _PATIENCE = 2.0
 
+#: The same if all callers have short timeouts. By then, the watchdog has decided whether they must fail over.
+_PATIENCE_MIN = 1.0
+
 #: The seconds that a call must have for each server, because a caller here sees its deadline only at a tick.
 _SHARE_MIN = 1.0
 
@@ -291,8 +294,9 @@ class _SharedRequest:
 
     async def _send(self, transport: Transport, server: Server) -> None:
         request, slots = request_for(server, self._parts), server.slots(transport, FIRST_TRIES)
-        # Each caller must have time left for its ordinary call.
-        limit = Limit(min(_PATIENCE + server.allowance, *(query.share / 2 for query in self.queries)))
+        # The callers should have time left for their ordinary calls, but a hurried one cancels no other.
+        patience = max(_PATIENCE_MIN, *(query.share / 2 for query in self.queries))
+        limit = Limit(min(patience, _PATIENCE) + server.allowance)
         try:
             # If all connections are busy, the callers wait as ordinary calls.
             if slots.try_acquire(self):
