@@ -858,12 +858,12 @@ test("an idle client keeps no program running", LIMIT, async (context) => {
 
   const options = { cwd: import.meta.dirname };
   const run = () => promisify(execFile)("node", ["--input-type=module", "--eval", program], options);
-  let stdout: string;
+  let { stdout } = await run();
   // On a busy machine, the put takes long enough for a ping, whose response can come later.
-  do {
+  for (let round = 0; server.pings > 0 && round < 5; round++) {
     server.pings = 0;
     ({ stdout } = await run());
-  } while (server.pings > 0);
+  }
 
   assert.equal(stdout, "[]\n");
 });
