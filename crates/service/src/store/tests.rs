@@ -130,6 +130,31 @@ fn places_of_a_batch_depend_only_on_its_pushes_to_that_list() {
 }
 
 #[test]
+fn only_plain_pushes_continue_at_the_last_place() {
+    let between = |after| StoreOp::PushBetween {
+        key: key(),
+        value: name(0),
+        after,
+        before: None,
+        ttl_ms: None,
+    };
+    let second = Box::new(with_update(2, 1, &push(2), Place::end));
+    let pull =
+        StoreOp::Pull { key: key(), place: Box::new(with_update(4, 3, &push(0), Place::end)) };
+    let changes = [push(1), pull, push(2), push(3), between(None), between(Some(second)), push(4)];
+    let list = |changes: Vec<StoreOp>| {
+        let mut store = filled(3, push);
+        let batch = StoreOp::Batch { conditions: Vec::new(), changes };
+        with_update(4, 3, &batch, |update| store.apply(update));
+        store.value(&key())
+    };
+
+    let apart = changes.iter().flat_map(|one| [one.clone(), moved(push(0), "other")]).collect();
+
+    assert_eq!(list(changes.into()), list(apart));
+}
+
+#[test]
 fn batch_reads_an_unseen_collection_once() {
     for changes in [[StoreOp::Delete(key()), add(1)], [add(1), push(1)], [add(1), add(2)]] {
         let (mut store, disk) = on_disk(&filled(200, insert));

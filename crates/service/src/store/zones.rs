@@ -193,3 +193,19 @@ mod pairs {
         Vec::deserialize(deserializer).map(BTreeMap::from_iter)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn zone_counts_each_row_once() {
+        let mut table = ZonedTable::<u8, u8>::default();
+
+        for key in [1, 2, 1] {
+            table.prepare_write(key, &Timestamp::zero(1), 8);
+        }
+
+        assert_eq!(table.zones[&1].rows, 2);
+    }
+}

@@ -87,6 +87,15 @@ fn session_with_abandoned_update() -> (Session, RequestId) {
 }
 
 #[test]
+fn restart_forgets_an_abandoned_update() {
+    let (mut session, _) = session_with_abandoned_update();
+
+    session.restart(START, ClientId(1));
+
+    assert_eq!(session.next_deadline(), None);
+}
+
+#[test]
 fn open_request_follows_a_new_address_at_once() {
     let mut session = session(Some(1));
     session.submit(START, Operation::Query(total())).unwrap();
