@@ -43,6 +43,9 @@ for (const [method, ...rest] of [
 ] as [string, ...unknown[]][]) {
   await assert.rejects(async () => loose[method](...rest), { name: "TypeError", message: /must be/ }, method);
 }
+const cycle: unknown[] = [];
+cycle.push(cycle);
+await assert.rejects(client.update({ batch: cycle } as never), /the request must be nested .* no cycle/);
 assert.throws(() => new Client("localhost:8080"), /like http:/);
 // @ts-expect-error
 await assert.rejects(client.batch([], { conditions: [7] }), { code: "invalid_request" });

@@ -21,7 +21,7 @@ export function parseJson(text) {
 /** Checks a value, and returns it in the form for `JSON.stringify`. Copies an object only if necessary. */
 function encodable(value, property, depth) {
     if (depth > DEPTH_MAX) {
-        throw new TypeError(`${placeOf(property)} must be nested at most ${DEPTH_MAX} levels deep`);
+        throw new TypeError(`the request must be nested at most ${DEPTH_MAX} levels deep, and have no cycle`);
     }
     // Only an error needs the name of the place.
     if (typeof value === "string")
