@@ -356,7 +356,7 @@ fn pages_support_common_http_1_clients() {
     let long = [b"GET / HTTP/1.1\r\n".to_vec(), vec![b'x'; HEAD_BYTES_MAX]].concat();
     let large = format!("POST / HTTP/1.1\r\nContent-Length: {}\r\n\r\n", BODY_BYTES_MAX + 1);
     let large = [large.into_bytes(), vec![b'x'; BODY_BYTES_MAX + 1]].concat();
-    let cases: [(&[u8], &str); 17] = [
+    let cases: [(&[u8], &str); 18] = [
         (b"GET /healthz HTTP/1.1\r\n\r\n", "503"),
         (b"HEAD /healthz HTTP/1.1\r\n\r\n", "503"),
         (b"GET /readyz HTTP/1.0\r\n\r\n", "503"),
@@ -369,6 +369,7 @@ fn pages_support_common_http_1_clients() {
         (b"GET / HTTP/1.1\r\nContent-Length: -1\r\n\r\n", "400"),
         (b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n0\r\n\r\n", "405"),
         (&large, "413"),
+        (b"POST / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\nno size\r\n", "400"),
         (b"GET /metrics HTTP/2\r\n\r\n", "400"),
         (b"\xff\xfe\r\n\r\n", "400"),
         (b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03", "400"),

@@ -7,6 +7,7 @@ use crate::{
     http::{
         access::is_proxied,
         listener::{HttpService, Listener, Listening, LocalAddress, OtherAccount},
+        routes::read_body,
     },
     net,
     telemetry::{
@@ -16,7 +17,6 @@ use crate::{
 };
 use axum::{
     Router,
-    body::{Bytes, to_bytes},
     extract::{self, ConnectInfo},
     http::{HeaderValue, StatusCode, header::ALLOW, request::Parts},
     response::IntoResponse,
@@ -55,7 +55,7 @@ pub const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self
 #[derive(Debug)]
 pub struct Request {
     head: Parts,
-    body: Bytes,
+    body: Vec<u8>,
 }
 
 /// Serves the metrics and health pages of a replica at this address. If it is private, other accounts do
@@ -175,13 +175,9 @@ fn start<F: Future<Output = Response> + Send + 'static>(
 ) -> io::Result<Listening> {
     let handler = move |request: extract::Request| async move {
         let (head, body) = request.into_parts();
-        with_headers(match timeout(TRANSFER_TIMEOUT, to_bytes(body, BODY_BYTES_MAX)).await {
+        with_headers(match timeout(TRANSFER_TIMEOUT, read_body(body, BODY_BYTES_MAX)).await {
             Ok(Ok(body)) => respond(Request { head, body }).await,
-            Ok(Err(_)) => {
-                let reason =
-                    format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
-                Response::text(413, &reason)
-            }
+            Ok(Err(problem)) => Response::text(problem.status, &problem.message),
             Err(_) => Response::text(408, "the body did not arrive in time"),
         })
     };

@@ -28,14 +28,14 @@ const DEPENDENCY_UNREACHABLE: &str = "dependency_unreachable";
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Problem {
     /// The status code of the response.
-    status: u16,
+    pub(super) status: u16,
     /// The kind of the error, for programs.
     code: Cow<'static, str>,
     /// The cause that the replica has named. `code` says what to do, also to a client that does not know it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     cause: Option<Cause>,
     /// The error and its remedy, for people.
-    message: String,
+    pub(super) message: String,
     /// Whether the update of this request may take effect, now or later.
     pub(super) may_take_effect: bool,
     /// Whether this cluster has not issued the request's token or cursor, so that no server accepts it.
@@ -96,9 +96,9 @@ impl Problem {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "overloaded", reason)
     }
 
-    /// Returns the error for a body that could not be read within its limit.
+    /// Returns the error for a body that exceeds its limit.
     pub fn body_too_large(bytes_max: usize) -> Self {
-        let reason = format!("the body is incomplete, or has more than {bytes_max} bytes");
+        let reason = format!("the body has more than {bytes_max} bytes");
         Self::new(StatusCode::PAYLOAD_TOO_LARGE, "request_too_large", reason)
     }
 

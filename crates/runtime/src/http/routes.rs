@@ -520,7 +520,12 @@ pub async fn read_body(body: Body, bytes_max: usize) -> Result<Vec<u8>> {
         {
             match part {
                 Ok(part) if bytes.len() + part.len() <= bytes_max => bytes.extend_from_slice(&part),
-                Ok(_) | Err(_) => return Err(Problem::body_too_large(bytes_max)),
+                Ok(_) => return Err(Problem::body_too_large(bytes_max)),
+                Err(_) => {
+                    let reason =
+                        "the body does not match its `Content-Length` or `Transfer-Encoding`";
+                    return Err(Problem::invalid(reason));
+                }
             }
         }
         Ok(bytes)

@@ -127,6 +127,9 @@ fn explorer_survives_invalid_requests() {
 
     let large = " ".repeat(70_000);
     assert_eq!(explorer.post_raw(&host, "application/json", "/api/state", &large).0, 413);
+    let framing = "Transfer-Encoding: chunked\r\nConnection: close\r\n\r\nno size\r\n";
+    let broken = explorer.send(&format!("POST /api/state HTTP/1.1\r\nHost: {host}\r\n{framing}"));
+    assert_eq!(broken.0, 400);
     assert_eq!(explorer.post_raw(&host, "application/json", "/api/none", "{}").0, 400);
 
     let start = explorer.state(&json!({ "model": "monotonic-reads" }));

@@ -83,7 +83,7 @@ fn page_can_read_the_refusal_of_a_large_body() {
         let put = cluster.ask(0, "PUT kv/door", &[("Origin", APP), framing], &body);
 
         assert_eq!((put.status, put.header("access-control-allow-origin")), (413, APP));
-        assert_eq!(put.body["message"], "the body is incomplete, or has more than 2097152 bytes");
+        assert_eq!(put.body["message"], "the body has more than 2097152 bytes");
     }
 }
 

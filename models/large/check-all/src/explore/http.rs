@@ -97,10 +97,12 @@ fn answer(
 
     let mut body = Vec::new();
     let read = request.as_reader().take(BODY_BYTES_MAX as u64 + 1).read_to_end(&mut body);
-    let is_incomplete = request.body_length().is_some_and(|length| body.len() < length);
-    if read.is_err() || is_incomplete || body.len() > BODY_BYTES_MAX {
-        let reason = format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
-        return Response::text(413, &reason);
+    if body.len() > BODY_BYTES_MAX {
+        return Response::text(413, &format!("the body has more than {BODY_BYTES_MAX} bytes"));
+    }
+    if read.is_err() || request.body_length().is_some_and(|length| body.len() < length) {
+        let reason = "the body does not match its `Content-Length` or `Transfer-Encoding`";
+        return Response::text(400, reason);
     }
 
     let url = request.url();
