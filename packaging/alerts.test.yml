@@ -126,6 +126,21 @@ tests:
           - exp_labels: { job: chinwag, instance: paris, state: full, severity: critical }
             exp_annotations: { summary: "paris is not ready, because its disk is full. Enlarge the disk, or delete keys." }
 
+  - name: unusable token file of a gateway raises an alert
+    interval: 1m
+    input_series:
+      - { series: 'chinwag_reload_failed{job="chinwag", instance="gateway", file="tokens"}', values: 0x9 1x30 }
+      - { series: 'chinwag_reload_failed{job="chinwag", instance="gateway", file="certificate"}', values: 0x9 1 0x29 }
+    alert_rule_test:
+      - alertname: ChinwagReloadFailed
+        eval_time: 40m
+        exp_alerts:
+          - exp_labels: { job: chinwag, instance: gateway, file: tokens, severity: critical }
+            exp_annotations:
+              summary: >-
+                gateway cannot use its token file, and so refuses all clients of its HTTP API.
+                Repair the file as its log says, and send SIGHUP.
+
   - name: change of state does not hide a slow recovery
     interval: 1m
     input_series:

@@ -27,6 +27,18 @@ groups:
             {{- else }}it is leaving, or reaches fewer members than `ack_replicas`. Start or reconnect the other members.
             {{- end }}
 
+      - alert: ChinwagReloadFailed
+        expr: chinwag_reload_failed == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: >-
+            {{ $labels.instance }} cannot use its
+            {{ if eq $labels.file "tokens" }}token file, and so refuses all clients of its HTTP API.
+            {{- else if eq $labels.file "key_ring" }}new key ring, and so keeps the old keys.
+            {{- else }}new certificate, and so keeps the old one.
+            {{- end }} Repair the file as its log says, and send SIGHUP.
+
       # `ChinwagDiskSlow` covers the state `slow`. All other states end by themselves. One alert covers them, so that a
       # change between them does not reset the delay.
       - alert: ChinwagRecoverySlow

@@ -172,7 +172,8 @@ def metrics(text):
                     "partition, `chinwag_peer_silent_seconds` shows how long each peer has been silent. "
                     "[Monitoring](../operate/monitoring.md#alerts) recommends the alerts to begin with.")
     yield paragraph("A replica serves these metrics at `/metrics`, in the text format of Prometheus. A gateway serves "
-                    "only those of the HTTP API and `build_info`. Each name has the prefix `chinwag_`, which the table omits.")
+                    "only those of the HTTP API, `build_info` and `reload_failed`. Each name has the prefix `chinwag_`, "
+                    "which the table omits.")
     yield table(("Metric", "Type", "Meaning"), rows)
 
 

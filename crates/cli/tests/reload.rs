@@ -1,7 +1,10 @@
-//! Tests that SIGHUP reloads the key ring in every process that serves the HTTP API, and that `doctor`
-//! reports a failed reload.
+//! Tests that SIGHUP reloads the key ring in every process that serves the HTTP API, and that `doctor` and
+//! the metrics report a failed reload.
 
-use crate::common::processes::{Cluster, Process, TIMEOUT, chinwag, wait_until};
+use crate::{
+    common::processes::{Cluster, Process, TIMEOUT, chinwag, wait_until},
+    wrong_value::page,
+};
 use chinwag_node::transport::KeyRole;
 use chinwag_runtime::{disk::replace_file, tls::KeyRing};
 use chinwag_service::store::Store;
@@ -23,6 +26,10 @@ struct Server {
 
 impl Server {
     fn start(directory: &Path, words: &[&str]) -> Self {
+        Self::start_until(directory, words, "/v1")
+    }
+
+    fn start_until(directory: &Path, words: &[&str], announcement: &str) -> Self {
         let log = NamedTempFile::new().unwrap();
         let mut command = chinwag();
         command
@@ -32,7 +39,7 @@ impl Server {
             .stdout(Stdio::null())
             .stderr(log.reopen().unwrap());
         let server = Self { process: Process::spawn(&mut command), log };
-        server.logged("/v1");
+        server.logged(announcement);
         server
     }
 
@@ -122,5 +129,30 @@ fn doctor_fails_until_a_broken_file_is_repaired() {
         fs::write(&path, intact).unwrap();
         cluster.process(0).signal(Signal::HUP);
         wait_until("the problem has ended", || doctor_says(0, "rm0 is healthy"));
+    }
+}
+
+#[test]
+fn metric_shows_a_broken_key_ring_with_and_without_an_api() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster =
+        Server::start_until(directory.path(), &["cluster", "--replicas", "1"], "pages are at");
+    let gateway = Server::start(
+        directory.path(),
+        &["gateway", "--listen", "127.0.0.1:0", "--http", "127.0.0.1:0"],
+    );
+    let path = directory.path().join("chinwag-cluster/keys.pem");
+    let intact = fs::read(&path).unwrap();
+
+    for (content, value) in [(&b"damaged"[..], 1), (&intact, 0)] {
+        fs::write(&path, content).unwrap();
+        let line = format!("chinwag_reload_failed{{file=\"key_ring\"}} {value}");
+        for (server, announcement) in
+            [(&cluster, "pages are at http://"), (&gateway, "metrics are at http://")]
+        {
+            let at = server.logged(announcement).split('/').next().unwrap().parse().unwrap();
+            server.process.signal(Signal::HUP);
+            wait_until(&line, || page(at, "/metrics").contains(&line));
+        }
     }
 }

@@ -87,10 +87,11 @@ impl Api {
         let role = if subscriptions.is_some() { Role::Replica } else { Role::Client };
         let credentials =
             Arc::new(Credentials::read(settings, settings::key_file(&config, role)?)?);
-        reload_in_background(&credentials)?;
 
         let metrics = settings.pages.as_ref().map(|pages| pages.metrics.api.clone());
         let metrics = metrics.unwrap_or_default();
+        reload_in_background(&credentials, metrics.clone())?;
+
         let sessions = Arc::new(Sessions::new(
             service,
             config,
@@ -114,7 +115,9 @@ impl Api {
     /// Serves the metrics of the API at this address, for a gateway. A replica includes them in its own
     /// metrics.
     pub fn serve_metrics(&self, at: SocketAddr) -> io::Result<Listening> {
-        pages::serve_api_metrics(self.metrics.clone(), at)
+        let listening = pages::serve_api_metrics(self.metrics.clone(), at)?;
+        info!("the metrics are at http://{}/metrics", listening.address());
+        Ok(listening)
     }
 
     /// Returns a router for the paths below `/v1`.
@@ -195,11 +198,11 @@ impl Api {
 
 /// Starts a thread that reloads the credentials on request, because reading a file can block. The thread ends
 /// when the credentials are dropped.
-fn reload_in_background(credentials: &Arc<Credentials>) -> io::Result<()> {
+fn reload_in_background(credentials: &Arc<Credentials>, metrics: ApiMetrics) -> io::Result<()> {
     let credentials = Arc::downgrade(credentials);
     thread::Builder::new().name("credentials".into()).spawn(move || {
         while let Some(credentials) = credentials.upgrade() {
-            credentials.reload_if_asked();
+            credentials.reload_if_asked(&metrics);
             thread::sleep(STOP_POLL);
         }
     })?;

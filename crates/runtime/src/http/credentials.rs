@@ -3,7 +3,10 @@
 
 use crate::{
     http::access::{Rights, Tokens},
-    telemetry::pages::{INVALID_KEYS, INVALID_TOKENS, Pages},
+    telemetry::{
+        ApiMetrics, ReloadedFile,
+        pages::{INVALID_KEYS, INVALID_TOKENS, Pages},
+    },
     tls::{KeyFile, Sharing, open_secret},
 };
 use chinwag_node::config::{Origin, reject_directory, secret_file_name};
@@ -69,7 +72,7 @@ impl Credentials {
 
     /// Reloads the files if [`Settings::reload`] is set. A mistake in one does not keep the others from being
     /// reloaded.
-    pub fn reload_if_asked(&self) {
+    pub fn reload_if_asked(&self, metrics: &ApiMetrics) {
         if !self.settings.reload.swap(false, Ordering::Relaxed) {
             return;
         }
@@ -88,6 +91,9 @@ impl Credentials {
         if let Some(pages) = &self.settings.pages {
             pages.health.set_api_problem(self.problem());
         }
+        metrics.set_reload_failed(ReloadedFile::KeyRing, keys.is_err());
+        metrics.set_reload_failed(ReloadedFile::Certificate, tls.is_err());
+        metrics.set_reload_failed(ReloadedFile::Tokens, tokens.is_err());
 
         if keys.is_ok() && tls.is_ok() && tokens.is_ok() {
             info!("the HTTP API has read its credentials again");

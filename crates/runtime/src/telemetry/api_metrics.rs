@@ -1,5 +1,5 @@
-//! The metrics of the HTTP API and the version, at a replica or a gateway. `metrics.rs` has those of the
-//! replica itself.
+//! The metrics that a replica and a gateway have in common: the HTTP API, reloads and the version.
+//! `metrics.rs` has those of the replica itself.
 
 use chinwag_node::wire::Versions;
 use prometheus_client::{
@@ -20,6 +20,7 @@ use std::{
 /// The method and the route. Both are constants, so that clients cannot create series.
 type Route = [(&'static str, &'static str); 2];
 type Status = [(&'static str, u16); 1];
+type File = [(&'static str, &'static str); 1];
 
 /// The series that a response updates, by its status, method and route.
 type Series = BTreeMap<(u16, &'static str, &'static str), (Counter, Histogram)>;
@@ -34,6 +35,15 @@ pub struct ApiMetrics {
     watches: Gauge,
     answered_at_once: Counter,
     not_answered_at_once: Counter,
+    reload_failed: Family<File, Gauge>,
+}
+
+/// A file that a server reads again at SIGHUP.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ReloadedFile {
+    Tokens,
+    KeyRing,
+    Certificate,
 }
 
 /// Counts as one open watch until it is dropped.
@@ -44,14 +54,20 @@ impl Default for ApiMetrics {
     fn default() -> Self {
         // 250 us to 16 s.
         let seconds: fn() -> Histogram = || Histogram::new(exponential_buckets(250e-6, 2.0, 17));
-        Self {
+        let metrics = Self {
             requests: Family::default(),
             durations: Family::new_with_constructor(seconds),
             series: Arc::default(),
             watches: Gauge::default(),
             answered_at_once: Counter::default(),
             not_answered_at_once: Counter::default(),
+            reload_failed: Family::default(),
+        };
+
+        for file in [ReloadedFile::Tokens, ReloadedFile::KeyRing, ReloadedFile::Certificate] {
+            metrics.set_reload_failed(file, false);
         }
+        metrics
     }
 }
 
@@ -86,6 +102,15 @@ impl ApiMetrics {
         OpenWatch(self.watches.clone())
     }
 
+    pub(crate) fn set_reload_failed(&self, file: ReloadedFile, has_failed: bool) {
+        let name = match file {
+            ReloadedFile::Tokens => "tokens",
+            ReloadedFile::KeyRing => "key_ring",
+            ReloadedFile::Certificate => "certificate",
+        };
+        self.reload_failed.get_or_create(&[("file", name)]).set(has_failed.into());
+    }
+
     /// Returns only these metrics in the text format of Prometheus.
     pub fn text(&self) -> String {
         let mut registry = Registry::with_prefix("chinwag");
@@ -102,6 +127,9 @@ impl ApiMetrics {
         let help = "Time from the head of a request until its response is ready";
         registry.register_with_unit("api_request", help, Unit::Seconds, self.durations.clone());
         registry.register("api_watches", "Open watches of the HTTP API", self.watches.clone());
+        let help =
+            "1 if the last SIGHUP has found a mistake in the tokens, key ring or certificate";
+        registry.register("reload_failed", help, self.reload_failed.clone());
         register_versions(registry);
     }
 }

@@ -21,5 +21,6 @@ pub(crate) use disk_watch::DiskWatch;
 pub(crate) use metrics::DiskMetrics;
 pub use metrics::{METRICS_MEDIA_TYPE, Metrics};
 
+pub(crate) use api_metrics::ReloadedFile;
 pub use api_metrics::{ApiMetrics, OpenWatch};
 pub use warnings::{WARN_INTERVAL, Warnings};

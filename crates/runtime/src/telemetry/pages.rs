@@ -3,7 +3,7 @@
 
 use crate::{
     net::SystemClock,
-    telemetry::{Health, METRICS_MEDIA_TYPE, Metrics},
+    telemetry::{Health, METRICS_MEDIA_TYPE, Metrics, ReloadedFile},
 };
 use chinwag_node::{transport::Clock, wire::Readiness};
 use std::sync::Arc;
@@ -47,7 +47,13 @@ impl Pages {
     /// Returns the page with this path. `/state` is meant only for clients on this machine.
     pub fn get(&self, path: &str) -> Response {
         match path {
-            "/metrics" => Response::ok(METRICS_MEDIA_TYPE, self.metrics.text()),
+            "/metrics" => {
+                // A replica reloads its key ring even if it has no API.
+                if let Some(keys) = self.health.keys.get() {
+                    self.metrics.api.set_reload_failed(ReloadedFile::KeyRing, keys.is_invalid());
+                }
+                Response::ok(METRICS_MEDIA_TYPE, self.metrics.text())
+            }
             "/healthz" | "/readyz" if self.metrics.disk.watch.hangs() => {
                 Response::text(503, "the disk of the replica hangs")
             }

@@ -5,6 +5,7 @@ use super::common::{Cluster, begin, open_to_all, read_until, send, wait_until};
 use crate::{
     disk::replace_file,
     http::{Settings, Tokens, access::Rights, connections::Connections, credentials::Credentials},
+    telemetry::ApiMetrics,
     tls::KeyRing,
 };
 use axum::http::{HeaderMap, header::AUTHORIZATION};
@@ -114,7 +115,7 @@ fn rights(credentials: &Credentials, name: &str) -> Rights {
 fn reload(files: &Files, credentials: &Credentials, rights: &[(&str, &str)]) {
     files.write(rights);
     files.settings.reload.store(true, Ordering::Relaxed);
-    credentials.reload_if_asked();
+    credentials.reload_if_asked(&ApiMetrics::default());
 }
 
 #[test]
@@ -285,10 +286,29 @@ fn reload_takes_no_secret_that_has_become_public() {
     set_mode(settings.tokens.as_ref().unwrap(), 0o644);
     set_mode(settings.private_key.as_ref().unwrap(), 0o644);
     settings.reload.store(true, Ordering::Relaxed);
-    credentials.reload_if_asked();
+    credentials.reload_if_asked(&ApiMetrics::default());
 
     assert!(credentials.tokens().unwrap().is_invalid());
     assert!(Arc::ptr_eq(tls.config(), credentials.tls().unwrap().config()));
+}
+
+#[test]
+fn metric_names_each_unusable_file_until_it_is_repaired() {
+    let directory = tempfile::tempdir().unwrap();
+    let (settings, _) = with_all_files(directory.path());
+    let credentials = Credentials::read(&settings, None).unwrap();
+    let metrics = ApiMetrics::default();
+    let failed = |path: &Option<PathBuf>, mode| {
+        set_mode(path.as_ref().unwrap(), mode);
+        settings.reload.store(true, Ordering::Relaxed);
+        credentials.reload_if_asked(&metrics);
+        let line = |file| format!("chinwag_reload_failed{{file=\"{file}\"}} 1\n");
+        ["tokens", "certificate"].map(|file| metrics.text().contains(&line(file)))
+    };
+
+    assert_eq!(failed(&settings.tokens, 0o644), [true, false]);
+    assert_eq!(failed(&settings.private_key, 0o644), [true, true]);
+    assert_eq!(failed(&settings.tokens, 0o600), [false, true]);
 }
 
 #[test]
