@@ -7,6 +7,7 @@ test-recipes.js does the same for JavaScript.
 import contextlib
 import subprocess
 import sys
+import threading
 import time
 import unittest
 from types import SimpleNamespace
@@ -95,6 +96,27 @@ class Recipes(unittest.TestCase):
         earlier = self.paris.elements(paris.log, after="map:" + reply, backward=True)
         self.assertEqual((texts(paris), list(earlier)), (["question", "reply"], [{question: "question"}]))
 
+    def test_chat_shows_the_end_of_a_long_log(self):
+        _, paris = self.channels()
+        for text in "abc":
+            paris.post(text)
+
+        self.assertEqual(texts(paris, limit=2), ["b", "c"])
+
+    def test_message_that_arrives_during_a_read_stays_unread(self):
+        _, paris = self.channels()
+        last_fields = paris._last_fields
+
+        def read_and_post(limit):
+            fields = last_fields(limit)
+            self.channels()[1].post("late")
+            return fields
+
+        with mock.patch.object(paris, "_last_fields", read_and_post):
+            shown = paris.read("ann")
+
+        self.assertEqual((shown, paris.unread("ann")), ([], 1))
+
     def test_copy_follows_its_side_and_then_has_both_values(self):
         self.paris.put("py-flags/checkout", "old")
         copy = Copy(Client(TOKYO, session=self.paris.session), "py-flags/")
@@ -121,6 +143,38 @@ class Recipes(unittest.TestCase):
 
         self.assertEqual(list(copy.items), ["py-lost/flag"])
 
+    def test_copy_keeps_its_items_but_is_not_current_during_a_load(self):
+        states, created = [], threading.Event()
+
+        def play(watch, events):
+            """Notes the state of the copy before each event, and before the watch loses its session."""
+            created.wait()
+            for kind, items in events:
+                states.append((copy.is_current, *copy.items))
+                watch.items = items
+                yield {"kind": kind}
+            states.append((copy.is_current, *copy.items))
+            raise SessionLost("session_lost", "the session is lost")
+
+        def watch_of(*events):
+            watch = mock.MagicMock()
+            watch.__iter__.side_effect = lambda: play(watch, events)
+            return contextlib.nullcontext(watch)
+
+        old, new = {"old": None}, {"new": None}
+        watches = [
+            watch_of(("complete", old), ("reloading", old), ("complete", old)),
+            watch_of(("connected", {}), ("complete", new)),
+            SystemExit,  # Ends the thread.
+        ]
+        with self.assertLogs() as logs:
+            copy = Copy(mock.Mock(**{"watch.side_effect": watches}), "")
+            created.set()
+            until(lambda: len(logs.records) == 2)
+
+        first = [(False,), (True, "old"), (False, "old"), (True, "old")]
+        self.assertEqual(states, [*first, (False, "old"), (False, "old"), (True, "new")])
+
     def test_trim_keeps_the_last_elements_of_each_kind(self):
         client = self.paris
         for first in range(0, 1_200, 600):
@@ -141,9 +195,9 @@ class Recipes(unittest.TestCase):
 
         # The length is that from before another client's trim.
         with mock.patch("chinwag.AsyncClient.length", return_value=9):
-            removed = self.paris.trim("py-map", 3)
+            removed = [self.paris.trim("py-map", keep) for keep in (5, 3)]
 
-        self.assertEqual((removed, names(self.paris, "py-map")), (1, ["b", "c", "d"]))
+        self.assertEqual((removed, names(self.paris, "py-map")), ([0, 1], ["b", "c", "d"]))
 
 
 unittest.main(argv=sys.argv[:1])

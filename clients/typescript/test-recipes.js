@@ -33,7 +33,7 @@ async function until(condition) {
 }
 
 const channels = (name, keep) => [clients.tokyo, clients.paris].map((one) => new Channel(one, name, keep));
-const texts = async (channel) => (await channel.read("reader")).map(([, text]) => text);
+const texts = async (channel, limit) => (await channel.read("reader", limit)).map(([, text]) => text);
 
 test("a chat keeps the newest messages of a quiet site", async () => {
   const [tokyo, paris] = channels("js-quiet", 10);
@@ -75,6 +75,24 @@ test("a reply from a slow clock follows its question", async ({ mock }) => {
   assert.deepEqual(await texts(paris), ["question", "reply"]);
 });
 
+test("a chat shows the end of a long log", async () => {
+  const [, paris] = channels("js-long");
+  for (const text of "abc") await paris.post(text);
+
+  assert.deepEqual(await texts(paris, 2), ["b", "c"]);
+});
+
+test("a message that arrives during a read stays unread", async ({ mock }) => {
+  const [, paris] = channels("js-late");
+  const elements = clients.paris.elements.bind(clients.paris);
+  mock.method(clients.paris, "elements").mock.mockImplementationOnce(async function* (key, options) {
+    yield* elements(key, options);
+    await paris.post("late");
+  });
+
+  assert.deepEqual([await paris.read("ann"), await paris.unread("ann")], [[], 1]);
+});
+
 test("a copy follows its side, and then has both values", async () => {
   const key = "js-flags/checkout";
   await clients.paris.put(key, "old");
@@ -107,6 +125,36 @@ test("a copy outlives a lost session", { timeout: 120_000 }, async ({ mock }) =>
   assert.deepEqual([[...copy.items.keys()], log.mock.callCount()], [["js-lost/flag"], 1]);
 });
 
+test("a copy keeps its items but is not current during a load", async ({ mock }) => {
+  const states = [];
+
+  /** Notes the state of the copy before each event, and before the watch loses its session. */
+  const watchOf = (...events) => ({
+    async *[Symbol.asyncIterator]() {
+      await setTimeout(); // Lets the constructor of the copy return.
+      for (const [kind, ...keys] of events) {
+        states.push([copy.isCurrent, ...copy.items.keys()].join(" "));
+        this.items = new Map(keys.map((key) => [key, null]));
+        yield { kind };
+      }
+      states.push([copy.isCurrent, ...copy.items.keys()].join(" "));
+      throw new Error("the session is lost");
+    },
+  });
+  const watches = [
+    watchOf(["complete", "old"], ["reloading", "old"], ["complete", "old"]),
+    watchOf(["connected"], ["complete", "new"]),
+    { [Symbol.asyncIterator]: () => ({ next: () => new Promise(() => {}) }) },
+  ];
+  const log = mock.method(console, "error", () => {});
+
+  const copy = new Copy({ watch: () => watches.shift() }, "");
+  await until(() => log.mock.callCount() === 2);
+
+  const first = ["false", "true old", "false old", "true old"];
+  assert.deepEqual(states, [...first, "false old", "false old", "true new"]);
+});
+
 test("trim keeps the last elements of each kind", async () => {
   const client = clients.paris;
   for (const first of [1000, 1600]) {
@@ -126,15 +174,17 @@ test("trim keeps the last elements of each kind", async () => {
 
 test("trim notices a concurrent one, and goes by the order of the store", async ({ mock }) => {
   // An object, and a comparison of UTF-16, would each sort these fields otherwise.
-  for (const field of ["10", "9", "\uffff", "\u{10000}"]) await clients.paris.setField("js-map", field, "");
+  const fields = ["10", "9", "\uffff", "\u{10000}"];
+  for (const field of fields) await clients.paris.setField("js-map", field, "");
   // The length is that from before another client's trim.
   mock.method(clients.paris, "length", async () => 9);
 
   const kept = [];
-  for (const keep of [3, 1]) {
+  for (const keep of [5, 3, 1]) {
     await clients.paris.trim("js-map", keep);
-    kept.push([...(await clients.paris.getMap("js-map")).keys()]);
+    const map = await clients.paris.getMap("js-map");
+    kept.push(fields.filter((field) => map.has(field)));
   }
 
-  assert.deepEqual(kept, [["9", "\uffff", "\u{10000}"], ["\u{10000}"]]);
+  assert.deepEqual(kept, [fields, fields.slice(1), fields.slice(3)]);
 });
