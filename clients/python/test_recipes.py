@@ -60,12 +60,22 @@ class Recipes(unittest.TestCase):
         return [Channel(client, self.id(), keep) for client in (self.tokyo, self.paris)]
 
     def test_chat_keeps_the_newest_messages_of_a_quiet_site(self):
+        self.check_quiet_site(*self.channels(keep=10))
+
+    def test_one_post_from_a_fast_clock_spoils_no_later_order(self):
         tokyo, paris = self.channels(keep=10)
+        with mock.patch("recipes.time", SimpleNamespace(time_ns=lambda: time.time_ns() + 3600 * 10**9)):
+            paris.post("from the future")
+
+        self.check_quiet_site(tokyo, paris)
+
+    def check_quiet_site(self, tokyo, paris):
         with cut(self.tokyo, self.paris):
             for number in range(15):
-                last = paris.post(f"paris {number}")
+                paris.post(f"paris {number}")
             paris.read("ann")
-            until(lambda: time.time() * 1000 > int(last[:15]) + 1)
+            posted_at = time.time()
+            until(lambda: time.time() > posted_at + 0.02)
             for number in range(3):
                 tokyo.post(f"tokyo {number}")
 
@@ -85,6 +95,17 @@ class Recipes(unittest.TestCase):
             tokyo.edit(typo, "hello")
 
         self.assertEqual((texts(tokyo), texts(paris)), (["hello"], ["hello"]))
+
+    def test_only_a_message_can_be_edited(self):
+        _, paris = self.channels()
+        name = paris.post("helo")
+        paris.edit(name, "hello")
+
+        for wrong in ("nonsense", "999999999999999-0", f"{name}/edit"):
+            self.assertRaises(KeyError, paris.edit, wrong, "spam")
+        paris.post("next")
+
+        self.assertEqual(texts(paris), ["hello", "next"])
 
     def test_reply_from_a_slow_clock_follows_its_question(self):
         _, paris = self.channels()
@@ -126,11 +147,13 @@ class Recipes(unittest.TestCase):
             return copy.is_current, sorted(copy.items["py-flags/checkout"].values)
 
         self.assertEqual(state(), (True, ["old"]))
+        self.assertFalse(copy.is_off("py-flags/checkout") or copy.is_off("py-flags/absent"))
         with cut(self.tokyo, self.paris):
             self.tokyo.put("py-flags/checkout", "off")
             self.paris.put("py-flags/checkout", "on")
             until(lambda: state() == (False, ["off"]))
         until(lambda: state() == (True, ["off", "on"]))
+        self.assertTrue(copy.is_off("py-flags/checkout"))
 
     def test_copy_outlives_a_lost_session(self):
         self.paris.put("py-lost/flag", "on")
@@ -188,6 +211,14 @@ class Recipes(unittest.TestCase):
         kept = names(client, "py-set"), [text for _, text in client.get_list("py-list")]
         self.assertEqual((removed, kept), ([1_198, 1, 0, 0], (["1198", "1199"], ["b", "a"])))
         self.assertRaises(ValueError, client.trim, "py-set", -1)
+
+    def test_trim_takes_a_long_key(self):
+        key = "\U0001f511" * 4_000
+        for first in range(0, 100, 25):
+            elements = map(str, range(first, first + 25))
+            self.paris.batch([{"insert": {"key": key, "element": element}} for element in elements])
+
+        self.assertEqual((self.paris.trim(key, 1), names(self.paris, key)), (99, ["99"]))
 
     def test_trim_notices_a_concurrent_one(self):
         for field in "abcd":

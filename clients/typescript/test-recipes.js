@@ -35,13 +35,24 @@ async function until(condition) {
 const channels = (name, keep) => [clients.tokyo, clients.paris].map((one) => new Channel(one, name, keep));
 const texts = async (channel, limit) => (await channel.read("reader", limit)).map(([, text]) => text);
 
-test("a chat keeps the newest messages of a quiet site", async () => {
-  const [tokyo, paris] = channels("js-quiet", 10);
+test("a chat keeps the newest messages of a quiet site", () => checkQuietSite(...channels("js-quiet", 10)));
+
+test("one post from a fast clock spoils no later order", async ({ mock }) => {
+  const [tokyo, paris] = channels("js-future", 10);
+  const future = Date.now() + 3_600_000;
+  const clock = mock.method(Date, "now", () => future);
+  await paris.post("from the future");
+  clock.mock.restore();
+
+  await checkQuietSite(tokyo, paris);
+});
+
+async function checkQuietSite(tokyo, paris) {
   await cut(async () => {
-    let last;
-    for (let number = 0; number < 15; number++) last = await paris.post(`paris ${number}`);
+    for (let number = 0; number < 15; number++) await paris.post(`paris ${number}`);
     await paris.read("ann");
-    await until(() => Date.now() > Number(last.slice(0, 15)) + 1);
+    const postedAt = Date.now();
+    await until(() => Date.now() > postedAt + 20);
     for (let number = 0; number < 3; number++) await tokyo.post(`tokyo ${number}`);
   });
 
@@ -50,7 +61,7 @@ test("a chat keeps the newest messages of a quiet site", async () => {
 
   const older = [9, 10, 11, 12, 13, 14].map((number) => `paris ${number}`);
   assert.deepEqual([unread, await texts(paris)], [3, [...older, "tokyo 0", "tokyo 1", "tokyo 2", "healed"]]);
-});
+}
 
 test("an edit does not undo a deletion", async () => {
   const [tokyo, paris] = channels("js-edits");
@@ -63,6 +74,19 @@ test("an edit does not undo a deletion", async () => {
   });
 
   assert.deepEqual([await texts(tokyo), await texts(paris)], [["hello"], ["hello"]]);
+});
+
+test("only a message can be edited", async () => {
+  const [, paris] = channels("js-names");
+  const name = await paris.post("helo");
+  await paris.edit(name, "hello");
+
+  for (const wrong of ["nonsense", "999999999999999-0", `${name}/edit`]) {
+    await assert.rejects(paris.edit(wrong, "spam"), RangeError);
+  }
+  await paris.post("next");
+
+  assert.deepEqual(await texts(paris), ["hello", "next"]);
 });
 
 test("a reply from a slow clock follows its question", async ({ mock }) => {
@@ -105,12 +129,14 @@ test("a copy follows its side, and then has both values", async () => {
   await copy.loaded;
 
   assert.equal(state(), "true old");
+  assert.deepEqual([copy.isOff(key), copy.isOff("js-flags/absent")], [false, false]);
   await cut(async () => {
     await clients.tokyo.put(key, "off");
     await clients.paris.put(key, "on");
     await until(() => state() === "false off");
   });
   await until(() => state() === "true off,on");
+  assert.ok(copy.isOff(key));
 });
 
 test("a copy outlives a lost session", { timeout: 120_000 }, async ({ mock }) => {
@@ -170,6 +196,16 @@ test("trim keeps the last elements of each kind", async () => {
   assert.deepEqual(removed, [1198, 1, 0, 0]);
   assert.deepEqual([...(await client.getSet("js-set")), ...list], ["2198", "2199", "b", "a"]);
   await assert.rejects(client.trim("js-set", -1), TypeError);
+});
+
+test("trim takes a long key", async () => {
+  const key = "\u20ac".repeat(5_000);
+  for (const first of [0, 25, 50, 75]) {
+    const elements = Array.from({ length: 25 }, (_, number) => String(first + number));
+    await clients.paris.batch(elements.map((element) => ({ insert: { key, element } })));
+  }
+
+  assert.deepEqual([await clients.paris.trim(key, 1), ...(await clients.paris.getSet(key))], [99, "99"]);
 });
 
 test("trim notices a concurrent one, and goes by the order of the store", async ({ mock }) => {

@@ -50,6 +50,9 @@ V = TypeVar("V", bound=str | bytes)
 #: The most changes that the store takes in one batch.
 _BATCH_CHANGES_MAX = 1_000
 
+#: The characters of all keys in a batch of removals, each of which repeats the key. They fit any request.
+_BATCH_KEYS_LENGTH_MAX = 128 << 10
+
 #: The changes that can share a batch. Each replaces a whole key, so none can make another one invalid.
 _GROUPED = ("put", "write", "delete")
 
@@ -227,16 +230,18 @@ class AsyncClient(AsyncWrites):
     async def trim(self, key: str, keep: int) -> int:
         """Removes all but the last `keep` elements of a set, map or list. Returns how many it has removed.
 
-        Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of
-        a partition, can leave more until the next call. After an error, some elements may be gone.
+        Concurrent calls need no quorum, and leave fewer than `keep` only if later elements are deleted or
+        expire meanwhile. Concurrent writes, or the end of a partition, can leave more until the next call.
+        After an error, some elements may be gone.
         """
         if checked("keep", keep, int) < 0:
             raise ValueError(f"`keep` must be at least 0, not {keep}")
 
         session = self._session
         surplus, removed = await self.length(key) - keep, 0
+        batch_max = min(_BATCH_CHANGES_MAX, _BATCH_KEYS_LENGTH_MAX // (len(key) + 1))
         while removed < surplus:
-            page = {"key": key, "limit": min(surplus - removed, _BATCH_CHANGES_MAX)}
+            page = {"key": key, "limit": min(surplus - removed, batch_max)}
             elements = (await self.query({"elements": page}))["elements"]
 
             # Another client may have trimmed since `length`. Only the page's own total tells which of its

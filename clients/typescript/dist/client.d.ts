@@ -49,8 +49,9 @@ export declare class Client {
     /**
      * Removes all but the last `keep` elements of a set, map or list, and returns how many it has removed.
      *
-     * Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of a
-     * partition, can leave more until the next call. After an error, some elements may be gone.
+     * Concurrent calls need no quorum, and leave fewer than `keep` only if later elements are deleted or expire
+     * meanwhile. Concurrent writes, or the end of a partition, can leave more until the next call. After an
+     * error, some elements may be gone.
      */
     trim(key: string, keep: number): Promise<number>;
     /** Yields the keys that begin with `prefix`, which can be empty, without reading their values. */

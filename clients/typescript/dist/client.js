@@ -8,7 +8,7 @@ import { changesOfPage, checkPageOptions, PageReader, pageOfElements, pageOfEntr
 import { hasCode, nullIfDeclined } from "./problems.js";
 import { askReplicas, getLarge, sendQuery, shareQuery } from "./query.js";
 import { Session } from "./session.js";
-import { BATCH_CHANGES_MAX, blobOf, conditionsOf, decodeGet, decodeItem, decodeValue, putOf, removalsOf, withExpiry, } from "./store.js";
+import { blobOf, conditionsOf, decodeGet, decodeItem, decodeValue, putOf, removalsMax, removalsOf, withExpiry, } from "./store.js";
 import { closable, follow } from "./subscription.js";
 import { now, sleep } from "./time.js";
 import { startWatch } from "./watch.js";
@@ -113,8 +113,9 @@ export class Client {
     /**
      * Removes all but the last `keep` elements of a set, map or list, and returns how many it has removed.
      *
-     * Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of a
-     * partition, can leave more until the next call. After an error, some elements may be gone.
+     * Concurrent calls need no quorum, and leave fewer than `keep` only if later elements are deleted or expire
+     * meanwhile. Concurrent writes, or the end of a partition, can leave more until the next call. After an
+     * error, some elements may be gone.
      */
     async trim(key, keep) {
         if (!Number.isSafeInteger(keep) || keep < 0)
@@ -123,7 +124,7 @@ export class Client {
         const surplus = (await this.length(key)) - keep;
         let removed = 0;
         while (removed < surplus) {
-            const limit = Math.min(surplus - removed, BATCH_CHANGES_MAX);
+            const limit = Math.min(surplus - removed, removalsMax(key));
             const { elements } = (await this.#ask({ elements: { key, limit } })).answer;
             // Another client may have trimmed since `length`. Only the page's own total tells which of its
             // elements have `keep` later ones.

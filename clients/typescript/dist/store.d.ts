@@ -1,6 +1,6 @@
 import type { Change, Condition, ExpiryOptions, Item, Part, PutOptions, Value } from "./types.js";
-/** The most changes that the store takes in one batch. */
-export declare const BATCH_CHANGES_MAX = 1000;
+/** Returns how many elements one batch can remove from a key, which each removal repeats. */
+export declare function removalsMax(key: string): number;
 /** A value in the JSON of the API. */
 export type RawValue = Omit<Value, "bytes"> & {
     bytes?: string;

@@ -1,7 +1,13 @@
 // Builds and inspects the operations of the store, and decodes its answers.
 import { checkText, checkTexts, invalid, isPlainObject } from "./arguments.js";
 /** The most changes that the store takes in one batch. */
-export const BATCH_CHANGES_MAX = 1_000;
+const BATCH_CHANGES_MAX = 1_000;
+/** The characters of all keys in a batch of removals. They fit any request. */
+const BATCH_KEYS_LENGTH_MAX = 128 << 10;
+/** Returns how many elements one batch can remove from a key, which each removal repeats. */
+export function removalsMax(key) {
+    return Math.min(BATCH_CHANGES_MAX, Math.floor(BATCH_KEYS_LENGTH_MAX / (key.length + 1)));
+}
 /** The changes that one replica can accept alone. */
 const CAUSAL_KINDS = new Set([
     "add",

@@ -24,7 +24,6 @@ import { hasCode, nullIfDeclined } from "./problems.js";
 import { askReplicas, getLarge, type QueryResult, sendQuery, shareQuery } from "./query.js";
 import { Session } from "./session.js";
 import {
-  BATCH_CHANGES_MAX,
   blobOf,
   conditionsOf,
   decodeGet,
@@ -35,6 +34,7 @@ import {
   putOf,
   type RawItem,
   type RawValue,
+  removalsMax,
   removalsOf,
   withExpiry,
 } from "./store.js";
@@ -192,8 +192,9 @@ export class Client {
   /**
    * Removes all but the last `keep` elements of a set, map or list, and returns how many it has removed.
    *
-   * Concurrent calls never leave fewer than `keep`, and need no quorum. Concurrent writes, or the end of a
-   * partition, can leave more until the next call. After an error, some elements may be gone.
+   * Concurrent calls need no quorum, and leave fewer than `keep` only if later elements are deleted or expire
+   * meanwhile. Concurrent writes, or the end of a partition, can leave more until the next call. After an
+   * error, some elements may be gone.
    */
   async trim(key: string, keep: number): Promise<number> {
     if (!Number.isSafeInteger(keep) || keep < 0) throw invalid("keep", keep, "an integer of at least 0");
@@ -202,7 +203,7 @@ export class Client {
     const surplus = (await this.length(key)) - keep;
     let removed = 0;
     while (removed < surplus) {
-      const limit = Math.min(surplus - removed, BATCH_CHANGES_MAX);
+      const limit = Math.min(surplus - removed, removalsMax(key));
       const { elements } = (await this.#ask<ElementsAnswer>({ elements: { key, limit } })).answer;
 
       // Another client may have trimmed since `length`. Only the page's own total tells which of its
