@@ -258,7 +258,8 @@ subscribe("undici:request:create", (message) => {
 const holder = await client.lock("js/queue", long);
 const waiters = Array.from({ length: 20 }, () => client.withLock("js/queue", long, () => {}));
 const hasWaiters = async () => (await client.lookup("js/queue")).values.length > waiters.length;
-while (!(await hasWaiters()) || watches < 8);
+// If the holder loses its lease, the queue never fills.
+while (!(await hasWaiters()) || watches < 8) holder.check();
 await client.get("js/queue", { fresh: true });
 assert.equal(watches, 8);
 await holder.release();
