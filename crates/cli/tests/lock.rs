@@ -194,6 +194,16 @@ fn children_end_when_the_guardian_is_killed() {
 }
 
 #[test]
+fn killed_guardian_is_named_as_the_cause() {
+    let cluster = Cluster::start::<Store>(1, 0);
+
+    let output = lock(&cluster, &["--ttl=1h"], "kill -KILL $PPID", "").output().unwrap();
+
+    let said = String::from_utf8(output.stderr).unwrap();
+    assert!(said.contains("lease-guardian was killed"), "{said}");
+}
+
+#[test]
 fn command_with_its_own_session_ends_with_a_killed_guardian() {
     let cluster = Cluster::start::<Store>(1, 0);
     // The addition leaves the guardian time to report its command.

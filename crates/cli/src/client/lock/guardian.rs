@@ -36,7 +36,7 @@ use std::{
 };
 
 /// The process name of the guardian, chosen so that `pkill -9 chinwag` does not match it.
-const GUARDIAN: &str = "lease-guardian";
+pub const GUARDIAN: &str = "lease-guardian";
 
 /// The signals that the guardian survives, because they can be meant for the command in its process group.
 const SURVIVED_SIGNALS: [i32; 10] =

@@ -21,7 +21,7 @@ use chinwag_node::client::{ClientError, lease::is_declined_by};
 use chinwag_runtime::client::{LeaseError, blocking::Lease};
 use chinwag_service::store::Condition;
 use clap::Args;
-use guardian::{Guardian, Task};
+use guardian::{GUARDIAN, Guardian, Task};
 use signal_hook::consts::SIGHUP;
 use std::{
     env,
@@ -49,8 +49,8 @@ If the lease cannot be renewed, or this process dies, the job gets SIGTERM. SIGK
 seconds or a fifth of --ttl, whichever is shorter, so that the job ends before the lease does. If this \
 `lock` itself runs under another one, SIGKILL follows immediately.
 
-Exit codes: that of the command, 3 if the release is not confirmed, 7 if the lease is lost, 75 if the lock \
-was not taken in time.";
+Exit codes: that of the command, 3 if the release is not confirmed, 7 if the lease is lost or the job's \
+guardian is killed, 75 if the lock was not taken in time.";
 
 /// The environment variable that passes the locks' conditions, as JSON, to the updates of the command.
 const GUARDS: &str = "CHINWAG_GUARDS";
@@ -85,6 +85,16 @@ pub struct LockArgs {
     command: Vec<OsString>,
 }
 
+/// Why a job has ended.
+enum JobEnd {
+    /// It has ended by itself, and its command with this code.
+    Finished(ExitCode),
+    /// It was stopped, because the lease was lost or about to expire.
+    LeaseEnding,
+    /// It was stopped, because nothing would have stopped it if this process had died.
+    GuardianKilled,
+}
+
 /// Runs a command while this process holds a lease.
 pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
     let (config, client) = args.cluster.connect()?;
@@ -97,9 +107,19 @@ pub fn lock(args: &LockArgs) -> Result<ExitCode, CliError> {
     if !processes::is_ignored(SIGHUP) {
         signal_hook::flag::register(SIGHUP, Arc::clone(&stop)).map_err(CliError::failed)?;
     }
-    let code = run(args, &lease, &guards, &stop)
+    let end = run(args, &lease, &guards, &stop)
         .map_err(|error| CliError::usage(format!("cannot run {:?}: {error}", args.command[0])))?;
-    let Some(code) = code else { return Err(lease_error(LeaseError::Lost(args.key.clone()))) };
+    let code = match end {
+        JobEnd::Finished(code) => code,
+        JobEnd::LeaseEnding => return Err(lease_error(LeaseError::Lost(args.key.clone()))),
+        JobEnd::GuardianKilled => {
+            let reason = format!(
+                "the process {GUARDIAN} was killed, so the job has been stopped. To end a job, send SIGTERM \
+                 to `lock` instead"
+            );
+            return Err(CliError::new(exit::LEASE_LOST, reason));
+        }
+    };
 
     // Catch up before the release, so that the next holder also sees the updates that the command has sent
     // through other clients.
@@ -143,14 +163,13 @@ pub fn explain(error: &ClientError, guards: &[Condition]) -> CliError {
     }
 }
 
-/// Runs the job, and returns the exit code of its command. Returns `None` if the job was stopped, because the
-/// lease was about to expire or the guardian died. In each case, no process of the job remains.
+/// Runs the job. However it ends, none of its processes remains.
 fn run(
     args: &LockArgs,
     lease: &Lease,
     guards: &[Condition],
     stop: &AtomicBool,
-) -> io::Result<Option<ExitCode>> {
+) -> io::Result<JobEnd> {
     let grace = GRACE_MAX.min(args.ttl / GRACES_PER_TTL);
     let mut guardian = Guardian::start(Task {
         command: args.command.clone(),
@@ -167,14 +186,18 @@ fn run(
     // takes time. We give up a little before the guardian would, so that it acts alone only if we cannot.
     let margin = grace / 4;
     let remaining = || lease.remaining()?.checked_sub(margin).filter(|left| *left > grace + margin);
-    let Some(mut previous) = remaining() else { return Ok(None) };
+    let Some(mut previous) = remaining() else { return Ok(JobEnd::LeaseEnding) };
     guardian.start_job(previous);
 
     while let Some(remaining) = remaining() {
         if let Some(status) = guardian.status() {
-            // A guardian without an exit code was killed, by itself or by somebody else.
-            let Some(code) = status.exit_status() else { break };
-            return Ok(Some(u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from)));
+            let Some(code) = status.exit_status() else {
+                guardian.stop_job();
+                return Ok(JobEnd::GuardianKilled);
+            };
+            return Ok(JobEnd::Finished(
+                u8::try_from(code).map_or(ExitCode::FAILURE, ExitCode::from),
+            ));
         }
 
         if stop.swap(false, Ordering::Relaxed) {
@@ -189,7 +212,7 @@ fn run(
     }
 
     guardian.stop_job();
-    Ok(None)
+    Ok(JobEnd::LeaseEnding)
 }
 
 fn lease_error(error: LeaseError) -> CliError {
