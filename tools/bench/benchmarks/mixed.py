@@ -15,6 +15,7 @@ import itertools
 import os
 import random
 import statistics
+import subprocess
 import sys
 import threading
 import time
@@ -230,7 +231,10 @@ class Load:
         for number in itertools.count():
             key = f"abandoned/{number}"
             holder = first.bench.spawn([first.bench.chinwag, "lock", "--config", first.address, "--ttl", "5s", key,
-                                        "--", "sh", "-c", "kill -KILL $PPID"])
+                                        "--", "sh", "-c", "echo held; exec sleep 600"], stdout=subprocess.PIPE)
+            with holder.stdout:
+                expect("the output of the job", holder.stdout.readline(), "held\n")
+            holder.kill()
             expect("the exit status of `lock`", holder.wait(), -9)
             with self.anywhere().lock(key, ttl=TIMEOUT_S):
                 pass
