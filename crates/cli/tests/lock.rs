@@ -112,6 +112,8 @@ fn command_with_its_own_session_is_no_daemon() {
 
 #[test]
 fn signal_for_lock_reaches_each_child() {
+    // If the tests run under `nohup`, `lock` would ignore SIGHUP too. It does not inherit a handler.
+    signal_hook::flag::register(signal_hook::consts::SIGHUP, std::sync::Arc::default()).unwrap();
     let cluster = Cluster::start::<Store>(1, 0);
     let cases: [(_, &[&str]); 4] = [
         (Signal::TERM, &[]),
