@@ -62,6 +62,11 @@ for wrong, code in [
         wrong()
     assert (refused.exception.code, refused.exception.may_take_effect) == (code, False)
 
+# If no attempt is in doubt, a refusal holds for the whole call.
+with raises(Error) as refused:
+    client.insert("python/sum", "element")
+assert str(refused.exception).startswith("invalid operation, without effect"), refused.exception
+
 
 def read_response(data: bytes, step: int, method: str = "POST") -> tuple[int, bytes, bool]:
     """Returns the status and the body of a response that arrives in pieces, and if another can follow."""
@@ -228,7 +233,7 @@ asyncio.run(resume_watch())
 
 
 class Forgetful(BaseHTTPRequestHandler):
-    """Answers each new session with a first page, and calls each other session lost."""
+    """Answers each new session with a first page, of keys and of elements, and calls each other one lost."""
 
     def do_POST(self) -> None:
         self.rfile.read(int(self.headers["Content-Length"]))
@@ -238,18 +243,28 @@ class Forgetful(BaseHTTPRequestHandler):
         else:
             self.send_response_only(200)
             self.send_header("Chinwag-Session", "token")
-            body = b'{"answer":{"keys":["a"]},"next":"a"}'
+            body = b'{"answer":{"keys":["a"],"elements":{"values":[{"set":["a"]}],"total":1}},"next":"a"}'
         self.end_headers()
         self.wfile.write(body)
 
 
-# Pages do not continue in the successor of a lost session, which could read the rest from older data.
+async def lose_the_session(client: AsyncClient, key: str) -> int:
+    await client.query({})
+    with raises(SessionLost):
+        await client.query({})
+    return 1
+
+
+# Neither pages nor a trim continue in the successor of a lost session, which could read older data.
 with HTTPServer(("127.0.0.1", 0), Forgetful) as forgetful:
     threading.Thread(target=forgetful.serve_forever, daemon=True).start()
-    pages = Client(f"http://127.0.0.1:{forgetful.server_port}").keys("")
+    url = f"http://127.0.0.1:{forgetful.server_port}"
+    pages = Client(url).keys("")
     next(pages)
     raises(SessionLost, next, pages)
     raises(SessionLost, next, pages)
+    with mock.patch.multiple(AsyncClient, length=lose_the_session, batch=mock.AsyncMock()):
+        raises(SessionLost, Client(url).trim, "set", 0)
     forgetful.shutdown()
 
 

@@ -85,6 +85,16 @@ class Recipes(unittest.TestCase):
         kept = [f"paris {number}" for number in range(9, 15)] + ["tokyo 0", "tokyo 1", "tokyo 2", "healed"]
         self.assertEqual((unread, texts(paris)), (3, kept))
 
+    def test_user_who_has_read_on_both_sides_misses_only_the_quiet_one(self):
+        tokyo, paris = self.channels()
+
+        with cut(self.tokyo, self.paris):
+            for channel in (tokyo, paris, paris, paris):
+                channel.post("hello")
+                channel.read("ann")
+
+        self.assertEqual((tokyo.unread("ann"), paris.unread("ann")), (1, 1))
+
     def test_edit_does_not_undo_a_deletion(self):
         tokyo, paris = self.channels()
         spam, typo = paris.post("spam"), paris.post("helo")

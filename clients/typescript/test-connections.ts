@@ -1023,20 +1023,38 @@ test("pages continue after an error", LIMIT, async (context) => {
   assert.deepEqual([await Array.fromAsync(keys), keys.after], [["b"], null]);
 });
 
-/** The next session could read the rest from older data. */
-test("pages do not continue in the successor of a lost session", LIMIT, async (context) => {
+/** Returns the client of a server that answers each new session, and calls each other session lost. */
+async function clientOfForgetfulServer(context: TestContext, body: object): Promise<Client> {
   const lost = { code: "session_lost", message: "", may_take_effect: false };
   const server = createServer((request, response) => {
     if (request.headers["chinwag-session"]) response.writeHead(410).end(JSON.stringify(lost));
-    else response.setHeader("Chinwag-Session", "token").end('{"answer":{"keys":["a"]},"next":"a"}');
+    else response.setHeader("Chinwag-Session", "token").end(JSON.stringify(body));
   });
   context.after(() => server.close().closeAllConnections());
   await once(server.listen(0, "127.0.0.1"), "listening");
-  const keys = new Client(`http://127.0.0.1:${(server.address() as AddressInfo).port}`).keys("");
+  return new Client(`http://127.0.0.1:${(server.address() as AddressInfo).port}`);
+}
+
+/** The next session could read the rest from older data. */
+test("pages do not continue in the successor of a lost session", LIMIT, async (context) => {
+  const keys = (await clientOfForgetfulServer(context, { answer: { keys: ["a"] }, next: "a" })).keys("");
   await keys.next();
 
   await assert.rejects(keys.next(), { code: "session_lost" });
   await assert.rejects(keys.next(), { code: "session_lost" });
+});
+
+test("a trim removes nothing in the successor of a lost session", LIMIT, async (context) => {
+  const elements = { values: [{ set: ["a"] }], total: 1 };
+  const client = await clientOfForgetfulServer(context, { answer: { elements } });
+  context.mock.method(client, "batch", async () => {});
+  context.mock.method(client, "length", async () => {
+    await client.query({});
+    await assert.rejects(client.query({}), { code: "session_lost" });
+    return 1;
+  });
+
+  await assert.rejects(client.trim("set", 0), { code: "session_lost" });
 });
 
 test("the alert of a server with TLS reveals a wrong URL", LIMIT, async (context) => {

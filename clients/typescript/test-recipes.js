@@ -63,6 +63,19 @@ async function checkQuietSite(tokyo, paris) {
   assert.deepEqual([unread, await texts(paris)], [3, [...older, "tokyo 0", "tokyo 1", "tokyo 2", "healed"]]);
 }
 
+test("a user who has read on both sides misses only the quiet one", async () => {
+  const [tokyo, paris] = channels("js-both");
+
+  await cut(async () => {
+    for (const channel of [tokyo, paris, paris, paris]) {
+      await channel.post("hello");
+      await channel.read("ann");
+    }
+  });
+
+  assert.deepEqual([await tokyo.unread("ann"), await paris.unread("ann")], [1, 1]);
+});
+
 test("an edit does not undo a deletion", async () => {
   const [tokyo, paris] = channels("js-edits");
   const [spam, typo] = [await paris.post("spam"), await paris.post("helo")];

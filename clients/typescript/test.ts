@@ -151,6 +151,9 @@ await assert.rejects(client.put("js/large", large), { code: "request_too_large",
 await assert.rejects(client.getSet("js/sum"), { code: "wrong_type", mayTakeEffect: false });
 await assert.rejects(client.length("js/sum"), { code: "invalid_operation" });
 
+// If no attempt is in doubt, a refusal holds for the whole call.
+await assert.rejects(client.insert("js/sum", "element"), { message: /^invalid operation, without effect/ });
+
 // `modify` keeps the time to live, unless it gets another one.
 await client.put("js/expiring", "a", { ttlMs: 600_000 });
 await client.modify("js/expiring", () => "b");

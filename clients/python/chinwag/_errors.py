@@ -126,7 +126,10 @@ def classified(error: Error, may_take_effect: bool) -> Error:
         # The server's claim that the request had no effect covers only this attempt, so remove it.
         message = re.sub(", (without effect|and the request has no effect)", "", message)
         kind = _SessionLostInDoubt if kind is SessionLost else OutcomeUnknown
-    elif error.code in TRANSIENT:
-        kind = Unavailable
+    else:
+        # No other attempt is in doubt, so the claim covers the whole call.
+        message = message.removeprefix("this attempt: ")
+        if error.code in TRANSIENT:
+            kind = Unavailable
 
     return kind(error.code, message, error.status, may_take_effect)

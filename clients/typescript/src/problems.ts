@@ -42,17 +42,19 @@ export interface Problem {
 
 /** Returns an error of the class that tells a caller how to continue. */
 export function errorOf(problem: Problem, mayTakeEffect: boolean): ChinwagError {
-  const { message, status } = problem;
+  const { status } = problem;
   // The code of an overdue read is meant for clients that do not know its cause.
   const code = problem.cause === "overdue" ? "overdue" : problem.code;
   const details = { status, mayTakeEffect };
 
   if (mayTakeEffect) {
     // The server's claim that the request had no effect covers only this attempt, so remove it.
-    const corrected = message.replace(/, (without effect|and the request has no effect)/, "");
+    const corrected = problem.message.replace(/, (without effect|and the request has no effect)/, "");
     return new OutcomeUnknownError(code, corrected, details);
   }
 
+  // No other attempt is in doubt, so the claim covers the whole call.
+  const message = problem.message.replace(/^this attempt: /, "");
   if (code === "declined") return new DeclinedError(code, message, details);
   if (code === "session_lost") return new SessionLostError(code, message, details);
   if (TRANSIENT_CODES.includes(code)) return new UnavailableError(code, message, details);
