@@ -11,7 +11,7 @@ use chinwag_proto::{
     service::{Admittance, AppliedUpdate, Order, Service},
     storage::encoding,
 };
-use chinwag_service::store::{ReadContext, Store, StoreAnswer, StoreOp, StoreQuery};
+use chinwag_service::store::{Condition, ReadContext, Store, StoreAnswer, StoreOp, StoreQuery};
 use std::{
     collections::{HashSet, VecDeque},
     hash::{DefaultHasher, Hash, Hasher},
@@ -245,6 +245,12 @@ impl Search<'_> {
             ensure!(
                 self.admits(member, &deletion, &member.applied),
                 "rm{at} refuses a fresh deletion"
+            );
+
+            let ordered = add(1).only_if(Condition::Absent(KEY.into()));
+            ensure!(
+                self.admits(member, &ordered, &state.session),
+                "rm{at} judges an ordered update in place of the leader"
             );
         }
         Ok(())

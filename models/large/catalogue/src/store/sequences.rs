@@ -48,6 +48,8 @@ enum Step {
     Expiry(u64),
     /// This update, followed by a concurrent expiry of all values that have a deadline.
     RaceWithExpiry(StoreOp),
+    /// A query at this time, in milliseconds. The store counts its overdue rows for it, and keeps the counts.
+    Query(u64),
     /// A tick for all timeouts that last at most this many milliseconds.
     Tick(u64),
     /// The store frees some deleted rows.
@@ -126,6 +128,12 @@ pub fn check_one_in(stride: usize, bug: Option<StoreBug>) -> Result<(), String> 
         ensure!(Store::order(op) == Order::Causal, "needs a quorum for {op:?}");
     }
     start.search(&[&triples], &Run::check_leftovers)?;
+
+    // Pushes to one list share their search for its end, and those to two lists must not.
+    let pushes =
+        [KEY, "b"].map(|key| StoreOp::Push { key: key.into(), value: key.into(), ttl_ms: None });
+    let batches = steps(&extended(&pushes, &pushes), &[Step::Next, Step::Concurrent]);
+    start.search(&[&batches, &batches, &batches], &|_| Ok(()))?;
 
     // Conditions that follow other operations in the same proposal.
     let decided = [&singles[..], &[StoreOp::Unexpected(KEY.into())]].concat();
@@ -214,6 +222,11 @@ fn check_expiry(start: &Run) -> Result<(), String> {
             Step::Expiry(1_600),
         ];
         start.search(&[&any[..4], &any, &any, &any[4..]], &check_both)?;
+
+        // Writes with deadlines on both sides of the counted time. The second update, if it is concurrent,
+        // ends at 1,546 ms. The check gets a copy, because its own queries would move that time.
+        let queries = [1_545, 1_546].map(Step::Query);
+        start.search(&[&any[..4], &queries, &any], &|run| run.clone().check_overdue())?;
     }
 
     let expiry = [Step::Expiry(2_500)];
@@ -409,6 +422,9 @@ impl Run {
                 let expiry = self.store.expiry(60_000);
                 self.apply(op, &seen, later_ms, 1);
                 self.apply_own(expiry, &seen);
+            }
+            Step::Query(now_ms) => {
+                self.store.reads_overdue(&StoreQuery::Changes(String::new()), *now_ms);
             }
             Step::Tick(elapsed_ms) => self.apply_own(self.tick(*elapsed_ms), &seen),
             Step::CollectGarbage => _ = self.store.collect_garbage(),
